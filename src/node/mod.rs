@@ -91,6 +91,7 @@ use self::peer::clock_bound;
 use self::peer::clock_bound::ClockWriter;
 use self::peer::config::ClusterSettings;
 use self::peer::link::accept::LocalIdentity;
+use self::peer::link::peers::Peers;
 use self::peer::membership::Membership;
 use self::peer::purging::Purging;
 use self::peer::small_file::BadFile;
@@ -200,10 +201,11 @@ pub(crate) async fn run_core(
             fields: topology_text(config.partitioner, cluster.topology.fields()),
         };
         let cluster = Rc::new(cluster.clone());
-        let settings = (&cluster, config.default_level);
-        let mut members = Membership::new(&rt, settings, identity, &dir, shards.logger.clone());
-        members.peers.requests_max = config.tunables.peer_requests_max;
-        Box::new(ClusterState { clock_writer: ClockWriter::new(&members.dir), purging: Purging::default(), members })
+        let logger = shards.logger.clone();
+        let mut peers = Peers::new(&rt, &cluster, identity, logger.clone());
+        peers.requests_max = config.tunables.peer_requests_max;
+        let members = Membership::new(&peers, config.default_level, &dir, logger);
+        Box::new(ClusterState { members, peers, clock_writer: ClockWriter::new(&dir), purging: Purging::default() })
     });
     let core = Core::new(shards, cluster);
     let repair = ReplicaRepair::start(&core, config.repair_full_interval);
@@ -223,7 +225,7 @@ pub(crate) async fn run_core(
         if served.is_ok() {
             let wall_ms = router.core.shards.wall_ms;
             let reached = router.core.shards.clock.current();
-            cluster.clock_writer.lower(&cluster.members, wall_ms, reached).await;
+            cluster.clock_writer.lower(&cluster.members, &cluster.peers, wall_ms, reached).await;
         }
         for hints in &router.repair.hints {
             hints.log().close().await;

@@ -324,8 +324,8 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
         metadata_files: Vec::new(),
     };
     if let Some(cluster) = &core.cluster {
-        let (member, members) = cluster.members.for_backup().map_err(BackupError::Failed)?;
-        let n = cluster.members.peers.member_table.epoch.list.n;
+        let (member, members) = cluster.members.for_backup(&cluster.peers).map_err(BackupError::Failed)?;
+        let n = cluster.peers.member_table.epoch.list.n;
         // A backup records W and R but no level. Majorities of all replicas come closest to `local_quorum`.
         let level = match cluster.members.default_level {
             ConsistencyLevel::LocalQuorum => ConsistencyLevel::Quorum,
@@ -339,7 +339,7 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
             _ => (true, true),
         };
         plan.member = Some(member);
-        plan.is_whole_store = cluster.members.peers.member_table.epoch.members().count() == 1;
+        plan.is_whole_store = cluster.peers.member_table.epoch.members().count() == 1;
         plan.replication = Some(RecordedReplication { in_force: Replication { n, w, r }, chosen: Some(chosen) });
         plan.metadata_files.push((members_file::FILE, members));
         let watermarks = cluster.purging.state().stored.for_backup();

@@ -20,12 +20,11 @@ use crate::base::time::Instant;
 use crate::cluster::epoch::MemberConfig;
 use crate::cluster::latency::LatencyReport;
 use crate::cluster::placement::Placement;
-use crate::node::core::Core;
+use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::{AdminTag, AdminTicket, ReplyTo, RequestTag};
 use crate::node::messages::mesh::Reply;
 use crate::node::messages::status::NodeStatus;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::member_table::{MemberTable, Role};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::wire::protocol::Message;
@@ -58,7 +57,7 @@ impl ClusterStatusQuery {
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)
             && self.queried_at.is_none_or(|at| now.since(at) >= QUERY_INTERVAL)
         {
-            let peers = &mut cluster.members.peers;
+            let peers = &mut cluster.peers;
             let message = Message::Watch(WatchMessage::StatusRequest);
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();
@@ -91,7 +90,7 @@ impl ClusterStatusQuery {
             return;
         }
         let all = match &core.cluster {
-            Some(cluster) => self.of_cluster(&cluster.members, core.shards.rt.now()),
+            Some(cluster) => self.of_cluster(cluster, core.shards.rt.now()),
             None => self.of_standalone(),
         };
         let json = format!("{all}\n");
@@ -107,15 +106,15 @@ impl ClusterStatusQuery {
         json!({"epoch": 0, "me": "", "n": 1, "w": 1, "r": 1, "virtual_nodes": 0, "change": null, "members": [member]})
     }
 
-    fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
-        let config = &members.config;
-        let view = members.view();
-        let member_table = &members.peers.member_table;
+    fn of_cluster(&self, cluster: &ClusterState, now: Instant) -> Value {
+        let config = &cluster.members.config;
+        let view = cluster.members.view(&cluster.peers);
+        let member_table = &cluster.peers.member_table;
         let epoch = &member_table.epoch;
         // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
         // lag.
-        let placement = if members.placement.number == epoch.number {
-            Rc::clone(&members.placement)
+        let placement = if cluster.members.placement.number == epoch.number {
+            Rc::clone(&cluster.members.placement)
         } else {
             Rc::new(member_table.placement())
         };
@@ -141,11 +140,11 @@ impl ClusterStatusQuery {
                 "name": member.name,
                 "role": role,
                 "state": if is_me(node) { "up" } else { view.of(node).as_str() },
-                "why": members.peers.last_error(node),
+                "why": cluster.peers.last_error(node),
                 "zone": member.zone,
                 "latency_us": round_trip.map(|time| time.as_micros() as u64),
                 "copies": placement.slices_of(node).len(),
-                "knows_epochs": !members.peers.is_too_old(node),
+                "knows_epochs": !cluster.peers.is_too_old(node),
             });
             Some(with_status_report(seen, report_of(node)))
         });
@@ -155,11 +154,11 @@ impl ClusterStatusQuery {
             "epoch": epoch.number,
             "me": config.own_name(),
             "not_member": member_table.exclusion_reason(),
-            "n": members.replication_factor(),
-            "w": members.quorums.0,
-            "r": members.quorums.1,
+            "n": cluster.members.replication_factor(),
+            "w": cluster.members.quorums.0,
+            "r": cluster.members.quorums.1,
             "replicas": epoch.list.zone_replicas().ok().flatten().map(|replicas| replicas.to_string()),
-            "local_quorum": members.has_zone().then(|| local_quorum_status(members, &view)),
+            "local_quorum": cluster.members.has_zone().then(|| local_quorum_status(cluster, &view)),
             "virtual_nodes": epoch.list.virtual_nodes,
             "topology": epoch.list.topology().ok().map(|topology| topology.fields()),
             "restore_warning": restore_warning(member_table, |node| Some(report_of(node)?.1)),
@@ -171,13 +170,13 @@ impl ClusterStatusQuery {
 }
 
 /// Says whether `local_quorum` is this node's default level, and whether its zone can serve that level for all keys.
-fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
-    let me = members.config.me;
+fn local_quorum_status(cluster: &ClusterState, view: &ClusterView) -> Value {
+    let me = cluster.members.config.me;
     let is_up = |node| node == me || matches!(view.of(node), PeerStatus::Up | PeerStatus::Suspect);
-    let can_serve = |slice, node| is_up(node) && !members.is_incomplete(slice, node);
+    let can_serve = |slice, node| is_up(node) && !cluster.members.is_incomplete(&cluster.peers, slice, node);
     json!({
-        "default": members.default_level == ConsistencyLevel::LocalQuorum,
-        "available": members.placement.has_local_quorums(me, can_serve),
+        "default": cluster.members.default_level == ConsistencyLevel::LocalQuorum,
+        "available": cluster.members.placement.has_local_quorums(me, can_serve),
     })
 }
 

@@ -89,7 +89,7 @@ impl Admin {
 
     /// Answers a request for the settings in force.
     pub(super) fn report_settings(&self, core: &mut Core, reply_to: ReplyTo) {
-        let report = settings::in_force(&self.settings, core.members());
+        let report = settings::in_force(&self.settings, core.cluster());
         core.reply(reply_to, Reply::Json(format!("{}\n", serde_json::json!(report))));
     }
 
@@ -136,7 +136,7 @@ impl Admin {
     /// Returns what this node reports about itself for `/cluster`.
     fn report(&self, core: &Core, status: &NodeStatus) -> serde_json::Value {
         let mut report = status_report(status, &self.settings);
-        if let Some(secrets) = core.members().and_then(|members| members.peers.secrets_for(None)) {
+        if let Some(secrets) = core.cluster().and_then(|cluster| cluster.peers.secrets_for(None)) {
             token_sets::add_hashes(&mut report, &secrets, &self.tokens_digest);
         }
         report

@@ -117,20 +117,20 @@ impl StatusCollector {
         let recipient = pending.recipient;
         let sum = *pending.sum.expect("this core replies to itself before any timer is handled");
         let rt = &core.shards.rt;
-        let members = core.cluster.as_ref().map(|cluster| {
-            let members = &cluster.members;
-            let table = &cluster.members.peers.member_table;
+        let members = core.cluster().map(|cluster| {
+            let table = &cluster.peers.member_table;
             MembersStatus {
-                replication_factor: members.replication_factor(),
-                restored: members
+                replication_factor: cluster.members.replication_factor(),
+                restored: cluster
+                    .members
                     .origin
                     .clone()
-                    .map(|backup| RestoreReport { backup, accepted: members.known_members.replaced.clone() }),
-                consistency: describe_consistency(members),
-                view: members.view(),
-                purge_report: cluster.purging.report(members),
+                    .map(|backup| RestoreReport { backup, accepted: cluster.members.known_members.replaced.clone() }),
+                consistency: describe_consistency(&cluster.members),
+                view: cluster.members.view(&cluster.peers),
+                purge_report: cluster.purging.report(&cluster.members),
                 purge_warning: cluster.purging.state().warning.clone(),
-                upgrade_warning: members.peers.upgrade_warning(),
+                upgrade_warning: cluster.peers.upgrade_warning(),
                 names: table.others.iter().map(|node| (*node, table.name(*node).to_owned())).collect(),
             }
         });

@@ -1,16 +1,17 @@
 //! Serves `/config`: the settings of the start, overridden by what the members have decided since.
 
 use crate::base::consistency::ConsistencyLevel;
+use crate::node::core::ClusterState;
 use crate::node::peer::membership::Membership;
 use crate::node::shared::settings_report::{SettingSource, SettingsReport};
 
 /// Returns the settings in force. `members` is `None` on a standalone node.
-pub(super) fn in_force(at_start: &SettingsReport, members: Option<&Membership>) -> SettingsReport {
+pub(super) fn in_force(at_start: &SettingsReport, cluster: Option<&ClusterState>) -> SettingsReport {
     let mut report = at_start.clone();
-    let Some(members) = members else {
+    let Some(cluster) = cluster else {
         return report;
     };
-    let epoch = &members.peers.member_table.epoch;
+    let epoch = &cluster.peers.member_table.epoch;
     let list = &epoch.list;
     let mut names = Vec::new();
     let mut zones = Vec::new();
@@ -35,19 +36,21 @@ pub(super) fn in_force(at_start: &SettingsReport, members: Option<&Membership>) 
     ] {
         if epoch.number > 0 {
             report.set(name, value, SettingSource::Vote);
-        } else if !members.config.reconfig.waits {
+        } else if !cluster.members.config.reconfig.waits {
             report.set_effective(name, value);
         }
     }
-    report.set_effective("KVSTORE_ADVERTISE", members.config.own_name().to_owned());
+    report.set_effective("KVSTORE_ADVERTISE", cluster.members.config.own_name().to_owned());
     // W and R follow N, unless a level applies instead of them.
-    for (name, quorum) in [("CLUSTER_WRITE_QUORUM", members.quorums.0), ("CLUSTER_READ_QUORUM", members.quorums.1)] {
-        if members.default_level != ConsistencyLevel::Default
+    for (name, quorum) in
+        [("CLUSTER_WRITE_QUORUM", cluster.members.quorums.0), ("CLUSTER_READ_QUORUM", cluster.members.quorums.1)]
+    {
+        if cluster.members.default_level != ConsistencyLevel::Default
             && let Some(level) = at_start.settings.get("CLUSTER_CONSISTENCY")
         {
             report.settings.insert(name.to_owned(), level.clone());
         }
-        if members.default_level != ConsistencyLevel::LocalQuorum {
+        if cluster.members.default_level != ConsistencyLevel::LocalQuorum {
             report.set_effective(name, quorum.to_string());
         }
     }

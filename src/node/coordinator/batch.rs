@@ -207,13 +207,13 @@ fn group_into_parts(
     let part_of = |item: &BatchItem<'_>| {
         let hash = partitioner.hash(item.key.as_bytes());
         let next = replica_sets.len() as u32;
-        let replicas = replicas.members.map_or(0, |_| *replica_sets.entry(replicas.signature(hash)).or_insert(next));
+        let replicas = replicas.cluster.map_or(0, |_| *replica_sets.entry(replicas.signature(hash)).or_insert(next));
         PartKey { shard: hash.shard(shards), replicas, piece: 0 }
     };
     let parts: Vec<PartKey> = items.iter().map(part_of).collect();
     let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items).map(|at| (parts[at], at)).collect();
     kept.sort_by_key(|&(part, at)| (part.shard, part.replicas, at / SORTED_RUN_ITEMS));
-    if replicas.members.is_some() {
+    if replicas.cluster.is_some() {
         split_large_parts(&mut kept, |at| items[at].key.len() + items[at].content.bytes());
     }
     kept
@@ -274,7 +274,7 @@ mod tests {
         let keys = 2 * SORTED_RUN_ITEMS;
         let item = |at| BatchItem { key: format!("{}", at % keys).into(), content: Content::Deleted, expiry: None };
         let items: Vec<_> = (0..keys + 100).map(item).collect();
-        let kept = group_into_parts(&items, Partitioner::UNGROUPED, 3, Replicas { members: None });
+        let kept = group_into_parts(&items, Partitioner::UNGROUPED, 3, Replicas { cluster: None });
         assert_eq!(kept.chunk_by(|one, next| one.0 == next.0).count(), 3);
         let mut positions: Vec<_> = kept.iter().map(|(_, at)| *at).collect();
         positions.sort_unstable();

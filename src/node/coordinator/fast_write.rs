@@ -16,9 +16,9 @@ use crate::base::version::Version;
 use crate::cluster::quorum::ReplicaMask;
 use crate::cluster::write::fast_path::FastPath;
 use crate::cluster::{PeerState, REPLICAS_MAX, majority, write};
-use crate::node::core::Core;
+use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::Timer;
-use crate::node::peer::membership::Membership;
+use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
 use crate::wire::protocol::Message;
@@ -38,31 +38,35 @@ pub(super) struct FastPlan {
 
 /// Returns `None` if the write must begin with a version query.
 pub(super) fn plan_fast_path(core: &Core, request: &WriteRequest) -> Option<FastPlan> {
-    let members = core.members()?;
+    let cluster = core.cluster()?;
     let store = core.shards.local(request.shard)?;
     let own_bound = if bugs::is_active(Bug::OwnReplicaIgnored) { Version::ZERO } else { store.newest_version() };
     // A bound beyond the horizon would push the version of every key into the future, so the query looks the key up.
     // A busy log may refuse the row, which must happen before any peer has it.
     let is_usable = request.rows.len() == 1
-        && members.placement.next.is_none()
+        && cluster.members.placement.next.is_none()
         && core.replicas().is_complete_replica(&core.shards, request.hash)
         && own_bound <= core.shards.horizon()
         && !store.is_queue_half_full();
     if !is_usable {
         return None;
     }
-    let fast_path = choose_peers(members, request, core.now())?;
+    let fast_path = choose_peers(cluster, request, core.now())?;
     Some(FastPlan { fast_path, own_bound })
 }
 
 /// Chooses the peers that are asked to confirm the version. Returns `None` unless each peer that counts could do so,
 /// because the write depends on the second if the first falls silent.
-fn choose_peers(members: &Membership, request: &WriteRequest, now: Instant) -> Option<FastPath> {
+fn choose_peers(cluster: &ClusterState, request: &WriteRequest, now: Instant) -> Option<FastPath> {
     let slice = request.hash.slice();
     let mut targets = [NO_TARGET; REPLICAS_MAX];
-    let count = members.targets(slice, &mut targets);
+    let count = cluster.members.targets(&cluster.peers, slice, &mut targets);
     let targets = &targets[..count];
-    let quorum = members.placement.quorum_through(members.config.me, slice, targets, request.needed)?.with(majority);
+    let quorum = cluster
+        .members
+        .placement
+        .quorum_through(cluster.members.config.me, slice, targets, request.needed)?
+        .with(majority);
     if quorum.is_met(OWN_REPLICA) {
         return None;
     }
@@ -75,13 +79,13 @@ fn choose_peers(members: &Membership, request: &WriteRequest, now: Instant) -> O
         }
         let peer = 1 << at;
         let completes_majority = quorum.is_met(OWN_REPLICA | peer) || bugs::is_active(Bug::OnePeerConfirmsForAll);
-        let is_complete = !members.is_incomplete(slice, target.node);
-        if !(completes_majority && is_complete && members.peers.takes_fast_write(target.node, request.hash)) {
+        let is_complete = !cluster.members.is_incomplete(&cluster.peers, slice, target.node);
+        if !(completes_majority && is_complete && cluster.peers.takes_fast_write(target.node, request.hash)) {
             return None;
         }
         capable |= peer;
-        let slowness = members.peers.latencies.slowness(target.node);
-        if slowness <= least_slowness && is_responsive(members, target.node, now) {
+        let slowness = cluster.peers.latencies.slowness(target.node);
+        if slowness <= least_slowness && is_responsive(&cluster.peers, target.node, now) {
             asked = if slowness < least_slowness { peer } else { asked | peer };
             least_slowness = slowness;
         }
@@ -89,8 +93,8 @@ fn choose_peers(members: &Membership, request: &WriteRequest, now: Instant) -> O
     (asked != 0).then(|| FastPath::new(asked, capable & !asked))
 }
 
-fn is_responsive(members: &Membership, node: NodeId, now: Instant) -> bool {
-    members.peers.state(node) == PeerState::Up && !members.peers.is_silent(now, node)
+fn is_responsive(peers: &Peers, node: NodeId, now: Instant) -> bool {
+    peers.state(node) == PeerState::Up && !peers.is_silent(now, node)
 }
 
 /// Returns the peer that an action asks to confirm a version.
@@ -110,7 +114,7 @@ impl PendingWrite {
         let row = self.request.rows[0].as_row();
         self.send_to_peer(core, Some(now), node, ticket, &Message::Paxos(PaxosMessage::AcceptIfNewest { row }))?;
         if let Some(cluster) = &mut core.cluster {
-            cluster.members.peers.expect_prompt_response(now, node);
+            cluster.peers.expect_prompt_response(now, node);
         }
         Ok(())
     }
@@ -126,7 +130,7 @@ impl Coordinator {
     /// Asks the spare peer of a late write, as soon as that peer is not silent.
     pub(super) fn hedge_fast_write(&mut self, core: &mut Core, ticket: u64, spare: NodeId) {
         let now = core.now();
-        if core.members().is_some_and(|members| is_responsive(members, spare, now)) {
+        if core.cluster().is_some_and(|cluster| is_responsive(&cluster.peers, spare, now)) {
             core.count_hedge();
             self.on_write_event(core, ticket, write::Event::Hedge);
         } else {

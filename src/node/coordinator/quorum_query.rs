@@ -86,7 +86,7 @@ impl QueryReplies {
         let placement = replicas.placement()?;
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let mut count = replicas.targets(hash, &mut targets).len();
-        let peers = &replicas.members?.peers;
+        let peers = &replicas.cluster?.peers;
         peers.latencies.sort(&mut targets[..count]);
         let me = peers.config.me;
         let slice = hash.slice();
@@ -197,10 +197,10 @@ impl QuorumQuery {
     /// Sends the query to the replicas that were left out. A prepare phase leaves none out.
     fn widen(&mut self, core: &mut Core, ticket: u64) {
         if let QueryPurpose::Write(request) = &self.purpose
-            && let Some(members) = core.replicas().members
+            && let Some(cluster) = core.replicas().cluster
         {
             for target in &mut self.replies.targets[..self.replies.count] {
-                target.state = members.peers.state(target.node);
+                target.state = cluster.peers.state(target.node);
             }
             self.replies.send_version_query(core, core.now(), ticket, request, true);
         }
@@ -337,9 +337,10 @@ impl Coordinator {
 
 /// Queries the local replica. `hash` is that of the first key. Returns the reply if it is known at once.
 fn query_local_replica(core: &mut Core, ticket: u64, hash: PlacementHash, message: &Message<'_>) -> Option<Reply> {
-    let members = &core.cluster.as_ref()?.members;
+    let cluster = core.cluster.as_ref()?;
     let reply_to = CoordinatorTicket::Query(ticket).into();
-    let is_bootstrapping = |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
+    let is_bootstrapping =
+        |hash: PlacementHash| cluster.members.is_incomplete(&cluster.peers, hash.slice(), cluster.members.config.me);
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
             let mut others = keys.iter().skip(1).map(|key| core.shards.partitioner().hash(key));

@@ -319,7 +319,7 @@ impl Coordinator {
         let shard = hash.shard(core.shards.owners.shards());
         matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
-            && Replicas { members: Some(members) }.is_complete_replica(&core.shards, hash)
+            && core.replicas().is_complete_replica(&core.shards, hash)
             // With N = 1, the only replica is a majority, so the read must respect promises.
             && (members.replication_factor() > 1 || !core.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
             && self.rng.u32(..CHECK_ONE_IN) > 0
@@ -369,16 +369,15 @@ impl Coordinator {
         let Some(cluster) = &mut core.cluster else {
             return self.reply(core, client, Reply::Got(Err(Failure::Closed)));
         };
-        let members = &mut cluster.members;
         let now = core.shards.rt.now();
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let slice = hash.slice();
-        let placement = Rc::clone(&members.placement);
-        let (count, bootstrapping) = members.read_targets(slice, &mut targets);
-        let me = members.config.me;
+        let placement = Rc::clone(&cluster.members.placement);
+        let (count, bootstrapping) = cluster.members.read_targets(&cluster.peers, slice, &mut targets);
+        let me = cluster.members.config.me;
         let targets = &mut targets[..count];
         let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {
-            let failure = members.missing_local_replica();
+            let failure = cluster.members.missing_local_replica();
             return self.reply(core, client, Reply::Got(Err(failure)));
         };
         let has_local_replica = targets.first().is_some_and(|first| first.node == me);
@@ -389,7 +388,7 @@ impl Coordinator {
         }
         // A read that the local replica could answer alone gets here only if it was sampled to compare all replicas.
         let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
-        let latencies = &mut members.peers.latencies;
+        let latencies = &mut cluster.peers.latencies;
         let (_, replies) = quorum.progress(0);
         let may_check = quorum.is_one() || latencies.has_slow(targets);
         let check_all = read.must_ask_all()
@@ -458,7 +457,7 @@ impl Coordinator {
     /// not protect those disks, since reads from memory add to it.
     pub(super) fn hedge_read(&mut self, core: &mut Core, ticket: u64, now: Instant) {
         if let Some(cluster) = &core.cluster
-            && cluster.members.peers.latencies.are_reads_overloaded()
+            && cluster.peers.latencies.are_reads_overloaded()
             && let Some(Pending::Read(pending)) = self.pending.get(ticket)
             && matches!(&pending.state_machine, ReadMachine::Newest(read) if read.waits_for_local_replica())
         {

@@ -12,7 +12,7 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::PeerState;
 use crate::cluster::quorum::Required;
 use crate::cluster::scan_plan::NodeSlices;
-use crate::node::peer::membership::Membership;
+use crate::node::core::ClusterState;
 use crate::node::shared::failure::Failure;
 
 /// The choice of replicas for one request. Its clones share the list of skipped replicas.
@@ -63,22 +63,23 @@ impl Readers {
     pub(crate) fn widen(
         &self,
         plan: &mut Vec<NodeSlices>,
-        members: &Membership,
+        cluster: &ClusterState,
         only: Option<Slice>,
         is_excluded: impl Fn(NodeId) -> bool,
     ) {
         if !self.is_thorough() {
             return;
         }
-        let placement = &members.placement;
-        let now = members.peers.rt.now();
-        for node in members.peers.member_table.nodes() {
+        let placement = &cluster.members.placement;
+        let now = cluster.peers.rt.now();
+        for node in cluster.peers.member_table.nodes() {
             let mut slices = match only {
                 None => placement.slices_of(node),
                 Some(slice) if placement.is_replica(slice, node) => [slice].into_iter().collect(),
                 Some(_) => continue,
             };
-            let (state, missing) = members.peers.scan_candidate(node, members.bootstrap.incomplete_slices(), now);
+            let (state, missing) =
+                cluster.peers.scan_candidate(node, cluster.members.bootstrap.incomplete_slices(), now);
             let is_unusable = state == PeerState::Down || is_excluded(node) || placement.lost.contains(&node);
             let unreadable = if is_unusable { &Slices::ALL } else { missing.unwrap_or(&Slices::NONE) };
             if slices.intersects(unreadable) {

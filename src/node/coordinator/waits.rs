@@ -19,7 +19,7 @@ impl Coordinator {
         let Some(cluster) = &core.cluster else {
             return waits;
         };
-        let peers = &cluster.members.peers;
+        let peers = &cluster.peers;
         let now = core.now();
         for (node, tag, sent) in peers.outstanding() {
             let RequestTag::Coordinator(tag) = tag else {

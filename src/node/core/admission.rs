@@ -45,7 +45,7 @@ impl Admission<'_> {
             Ok(needed) if needed.is_majority() => ConsistencyLevel::Quorum,
             _ => ConsistencyLevel::One,
         };
-        let members = self.replicas.members;
+        let members = self.replicas.members();
         let (write, read) = members.map_or((1, 1), |members| members.quorums);
         DefaultLevels { read: named(read), write: named(write), has_zone: members.is_some_and(Membership::has_zone) }
     }
@@ -91,13 +91,13 @@ impl Admission<'_> {
     /// True if `level` requires more replicas than the `reached` ones and than the configured W and R, or replicas in
     /// this node's zone that it has not reached.
     pub(crate) fn needs_more_replicas(self, level: ConsistencyLevel, reached: u16) -> bool {
-        let Some(members) = self.replicas.members else {
+        let Some(cluster) = self.replicas.cluster else {
             return false;
         };
-        let usual = members.replicas_needed();
+        let usual = cluster.members.replicas_needed();
         match self.required_replicas(level, usual) {
             Ok(Required::Global(needed)) => needed.count > usual.max(reached),
-            Ok(Required::LocalQuorum) => !members.has_local_quorums(),
+            Ok(Required::LocalQuorum) => !cluster.members.has_local_quorums(&cluster.peers),
             Err(_) => false,
         }
     }
@@ -105,19 +105,19 @@ impl Admission<'_> {
     /// Returns the configured W or R, or why this node refuses such requests.
     #[inline]
     fn default_quorum(self, write: bool) -> Result<u16, Denied> {
-        let Some(members) = self.replicas.members else {
+        let Some(cluster) = self.replicas.cluster else {
             return Ok(1);
         };
-        let serves = members.may_serve(write);
+        let serves = cluster.members.may_serve(&cluster.peers, write);
         serves.map_err(|why| Denied::NotServing { why, write })?;
-        let (write_quorum, read_quorum) = members.quorums;
+        let (write_quorum, read_quorum) = cluster.members.quorums;
         Ok(if write { write_quorum } else { read_quorum })
     }
 
     /// The replicas that a plain request with `level` requires. `default` is the configured W or R.
     #[inline]
     fn required_replicas(self, level: ConsistencyLevel, default: u16) -> Result<Required, Denied> {
-        let members = self.replicas.members;
+        let members = self.replicas.members();
         let level = match (level, members) {
             (ConsistencyLevel::Default, Some(members)) => members.default_level,
             _ => level,

@@ -22,7 +22,7 @@ use super::messages::epoch::DrainStep;
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply};
 use super::messages::outcome::Outcome;
 use super::peer::clock_bound::ClockWriter;
-use super::peer::link::peers::NotSent;
+use super::peer::link::peers::{NotSent, Peers};
 use super::peer::membership::Membership;
 use super::peer::purging::Purging;
 use super::shards::Shards;
@@ -45,6 +45,8 @@ pub(crate) struct Core {
 /// The members of the cluster, and the state that this node keeps in step with them.
 pub(crate) struct ClusterState {
     pub members: Membership,
+    /// The outbound links, and what this core has heard over them.
+    pub peers: Peers,
     pub clock_writer: ClockWriter,
     /// Decides from complete anti-entropy passes which tombstones may be purged.
     pub purging: Purging,
@@ -72,9 +74,21 @@ impl Core {
         self.cluster.as_ref().map(|cluster| &cluster.members)
     }
 
+    /// Returns `None` on a standalone node.
+    #[inline]
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        self.cluster.as_ref().map(|cluster| &cluster.peers)
+    }
+
+    /// Returns `None` on a standalone node.
+    #[inline]
+    pub(crate) fn cluster(&self) -> Option<&ClusterState> {
+        self.cluster.as_deref()
+    }
+
     #[inline]
     pub(crate) fn replicas(&self) -> Replicas<'_> {
-        Replicas { members: self.members() }
+        Replicas { cluster: self.cluster() }
     }
 
     #[inline]
@@ -94,7 +108,7 @@ impl Core {
     pub(crate) fn has_undelivered(&self) -> bool {
         let Outbox { outcomes, writable, handovers, .. } = &self.outbox;
         !(outcomes.is_empty() && writable.is_empty() && handovers.is_empty())
-            || self.members().is_some_and(|members| members.peers.has_responses())
+            || self.cluster().is_some_and(|cluster| cluster.peers.has_responses())
     }
 
     /// Queues a request for another member. A caller that has just read the clock passes `now`, to save a reading.
@@ -108,7 +122,7 @@ impl Core {
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let now = now.unwrap_or_else(|| self.now());
-        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.members.peers;
+        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.peers;
         peers.send_at(now, node, hash, tag, message)
     }
 
@@ -171,17 +185,16 @@ impl Core {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        let members = &mut cluster.members;
-        self.timers.deadlines.push_back((now + members.config.timeout, timer));
-        let delay = members.peers.latencies.start_request(asked);
-        self.timers.schedule_check(now + delay.min(members.config.hedge_delay_max()), timer);
+        self.timers.deadlines.push_back((now + cluster.members.config.timeout, timer));
+        let delay = cluster.peers.latencies.start_request(asked);
+        self.timers.schedule_check(now + delay.min(cluster.members.config.hedge_delay_max()), timer);
     }
 
     /// Counts a hedged request that has been sent.
     pub(crate) fn count_hedge(&mut self) {
         self.shards.counters.count(Metric::Hedges);
         if let Some(cluster) = &mut self.cluster {
-            cluster.members.peers.latencies.on_hedge();
+            cluster.peers.latencies.on_hedge();
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::base::member::NodeId;
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::cluster::scan_plan;
-use crate::node::peer::membership::Membership;
+use crate::node::core::ClusterState;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::scan::{Scan, ScanOptions};
 
@@ -38,14 +38,14 @@ pub(crate) fn standalone_sources(shards: u16, only: Option<PlacementHash>) -> Ve
 
 /// Expands a scan plan into one source for each shard of each node, or for the shard of `only`.
 pub(crate) fn sources_of_plan(
-    members: &Membership,
+    cluster: &ClusterState,
     local_shards: u16,
     plan: &[scan_plan::NodeSlices],
     only: Option<PlacementHash>,
 ) -> Vec<ScanSource> {
     let of_part = |part: &scan_plan::NodeSlices| {
-        let is_local = part.node == members.config.me;
-        let shards = if is_local { local_shards } else { members.peers.shards(part.node) };
+        let is_local = part.node == cluster.members.config.me;
+        let shards = if is_local { local_shards } else { cluster.peers.shards(part.node) };
         let node = (!is_local).then_some(part.node);
         let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
         shards_to_read(shards, only).map(move |shard| ScanSource { node, shard, shards, slices: slices.clone() })

@@ -42,12 +42,12 @@ impl EventLoop<'_> {
     async fn become_ready(&mut self) {
         if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.router.core.cluster) {
             if let Some(controller) = &mut cluster.purging.controller {
-                controller.record_age_if_clock_is_behind(&cluster.members).await;
+                controller.record_age_if_clock_is_behind(&cluster.members, &cluster.peers).await;
             }
-            cluster.clock_writer.init(&mut cluster.members, started.newest).await;
+            cluster.clock_writer.init(&mut cluster.members, &cluster.peers, started.newest).await;
             if cluster.members.is_awaiting_unstored() {
                 // The background write repeats and reports a failure.
-                cluster.members.write_members_file().await.ok();
+                cluster.members.write_members_file(&cluster.peers).await.ok();
             }
         }
         // The view is shared before the node is announced, or `/health` might still say that it is joining.

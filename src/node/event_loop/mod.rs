@@ -164,7 +164,7 @@ impl<'r> EventLoop<'r> {
     /// Serves until the node is told to stop and all cores have finished their pending work.
     pub(crate) async fn serve(&mut self) -> io::Result<()> {
         if let Some(cluster) = &mut self.router.core.cluster {
-            cluster.members.peers.start_probe();
+            cluster.peers.start_probe();
         }
         // This must precede the first reply to a ping. A peer that hears from this node must also learn which rows this
         // node still has to send it, or it would regard its own replica as complete.

@@ -67,14 +67,14 @@ impl EventLoop<'_> {
         let core = &mut self.router.core;
         let has_replied = std::mem::take(&mut core.outbox.has_replied);
         let is_stalled =
-            !has_replied || core.members().is_some_and(|members| members.peers.has_silent_member(self.now));
+            !has_replied || core.cluster().is_some_and(|cluster| cluster.peers.has_silent_member(self.now));
         let changes = self.clients.overload.review(self.now, is_stalled, |class| distance_of(class, self.router));
         self.counters.limits.set(self.clients.overload.reports());
         self.router.core.outbox.writable.extend(changes.probed);
         let limits_hedged_reads =
             self.clients.overload.limited_classes().any(|class| is_hedged(class, &self.router.core));
         if let Some(cluster) = &mut self.router.core.cluster {
-            let latencies = &mut cluster.members.peers.latencies;
+            let latencies = &mut cluster.peers.latencies;
             latencies.set_reads_overloaded(limits_hedged_reads);
             if changes.doubts_distance {
                 latencies.forget_queues();

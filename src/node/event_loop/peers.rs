@@ -25,7 +25,7 @@ const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Returns the memory of a core's unanswered requests to other members. Their size counts twice, because the rows are
 /// also kept until all replicas have answered.
 pub(super) fn peer_request_bytes(cluster: &ClusterState) -> usize {
-    2 * cluster.members.peers.in_flight_bytes()
+    2 * cluster.peers.in_flight_bytes()
 }
 
 impl EventLoop<'_> {
@@ -42,10 +42,16 @@ impl EventLoop<'_> {
         if self.inbound_links.contains_key(&token) {
             self.serve_peer(token, readable);
         } else if let Some(cluster) = &mut self.router.core.cluster
-            && !self.router.reconfig.on_ready(&mut self.net, &cluster.members, token, &mut self.input)
+            && !self.router.reconfig.on_ready(&mut self.net, &cluster.peers, token, &mut self.input)
         {
-            let members = &mut cluster.members;
-            members.on_link_ready(&mut self.net, token, &mut self.input, readable, writable);
+            cluster.members.on_link_ready(
+                &mut cluster.peers,
+                &mut self.net,
+                token,
+                &mut self.input,
+                readable,
+                writable,
+            );
         }
     }
 
@@ -58,7 +64,7 @@ impl EventLoop<'_> {
         let Some(cluster) = &mut self.router.core.cluster else {
             return self.net.close(token);
         };
-        cluster.members.on_inbound_link(&mut self.net, &peer.name);
+        cluster.members.on_inbound_link(&mut cluster.peers, &mut self.net, &peer.name);
         let link = InboundLink::new(token, peer, self.now, self.rt.memory_pool().size());
         self.inbound_links.insert(token, link);
         self.with_inbound_link(token, |link, context, _| link.begin(context));
@@ -68,7 +74,7 @@ impl EventLoop<'_> {
     #[cold]
     pub(super) fn set_secrets(&mut self, secrets: Secrets) {
         if let Some(cluster) = &mut self.router.core.cluster {
-            cluster.members.peers.set_secrets(&mut self.net, secrets);
+            cluster.peers.set_secrets(&mut self.net, secrets);
         }
         for token in self.inbound_links.keys().copied().collect::<Vec<_>>() {
             self.with_inbound_link(token, |link, context, _| link.on_new_secrets(context));
@@ -89,7 +95,7 @@ impl EventLoop<'_> {
         let mut context = LinkContext {
             net: &mut self.net,
             shards,
-            members: &cluster.members,
+            cluster,
             outbox,
             min_epoch: self.router.reconfig.lowest_epoch(),
             is_stopping: self.shutdown.refuses_peers,
@@ -121,7 +127,7 @@ impl EventLoop<'_> {
         let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };
-        let peers = &mut cluster.members.peers;
+        let peers = &mut cluster.peers;
         for link in self.inbound_links.values_mut() {
             let bytes = std::mem::take(&mut link.uncounted_bytes);
             if bytes > 0
@@ -155,7 +161,7 @@ impl EventLoop<'_> {
             }
         }
         if let Some(cluster) = &mut self.router.core.cluster {
-            cluster.members.peers.flush(&mut self.net);
+            cluster.peers.flush(&mut self.net);
             let memory = &self.router.core.shards.memory;
             // A hung member must not use up the memory that clients need, so at most a quarter of the budget for
             // requests is counted here. The rest is overhead.
@@ -184,7 +190,7 @@ impl EventLoop<'_> {
             self.net.close(token);
         }
         if let Some(cluster) = &mut self.router.core.cluster {
-            cluster.members.peers.close(&mut self.net);
+            cluster.peers.close(&mut self.net);
         }
     }
 
@@ -192,8 +198,8 @@ impl EventLoop<'_> {
     pub(super) fn publish_member_state(&mut self) {
         let Core { shards, cluster, .. } = &mut self.router.core;
         if let Some(cluster) = cluster {
-            cluster.members.publish_identities(&mut shards.port);
-            cluster.clock_writer.renew(&mut cluster.members, shards.wall_ms);
+            cluster.members.publish_identities(&cluster.peers, &mut shards.port);
+            cluster.clock_writer.renew(&mut cluster.members, &cluster.peers, shards.wall_ms);
             cluster.members.rollback_guard.share(&shards.rt, &mut shards.port);
         }
     }
@@ -203,10 +209,9 @@ impl EventLoop<'_> {
         let Some(cluster) = &mut self.router.core.cluster else {
             return;
         };
-        let members = &mut cluster.members;
-        let is_due = members.peers.wake_at() <= self.now;
+        let is_due = cluster.peers.wake_at() <= self.now;
         if is_due {
-            members.tick(&mut self.net);
+            cluster.members.tick(&mut cluster.peers, &mut self.net);
         }
         if is_due || self.router.reconfig.wake_at().is_some_and(|at| at <= self.now) {
             self.poll_reconfig();
@@ -220,8 +225,8 @@ impl EventLoop<'_> {
             self.router.core.shards.free_idle_comparisons();
         }
         self.share_view();
-        if let Some(members) = self.router.core.members() {
-            self.router.repair.poll_handoffs(&self.router.core.shards, members);
+        if let Some(cluster) = self.router.core.cluster() {
+            self.router.repair.poll_handoffs(&self.router.core.shards, cluster);
         }
         self.count_reply_bytes();
         let silent = |link: &InboundLink| self.now.since(link.last_frame_at) > INBOUND_IDLE_TIMEOUT;
@@ -239,9 +244,11 @@ impl EventLoop<'_> {
         };
         match kind {
             MsgKind::MemberIdentity(name, node) => cluster.members.on_member_met(&name, node),
-            MsgKind::Rollback(rollback) => cluster.members.set_rollback_state(rollback),
-            MsgKind::Purge(message) => cluster.purging.on_message(&mut cluster.members, from, *message),
-            MsgKind::ViewChanged(view) => cluster.members.on_core_view(from, view),
+            MsgKind::Rollback(rollback) => cluster.members.set_rollback_state(&mut cluster.peers, rollback),
+            MsgKind::Purge(message) => {
+                cluster.purging.on_message(&mut cluster.members, &mut cluster.peers, from, *message)
+            }
+            MsgKind::ViewChanged(view) => cluster.members.on_core_view(&cluster.peers, from, view),
             MsgKind::Epoch(message) => self
                 .router
                 .with_reconfig(&mut self.net, |reconfig, mut parts| reconfig.on_epoch_msg(&mut parts, from, *message)),
@@ -254,7 +261,7 @@ impl EventLoop<'_> {
         let Some(cluster) = &self.router.core.cluster else {
             return;
         };
-        let member_list = &cluster.members.peers.member_table;
+        let member_list = &cluster.peers.member_table;
         let min_epoch = self.router.reconfig.lowest_epoch();
         let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
         let oldest_inbound_epoch = links().map(|(_, link)| link.watermark.oldest).min().unwrap_or(u64::MAX);
@@ -297,18 +304,18 @@ impl EventLoop<'_> {
     pub(super) fn probe_peers(&mut self) -> Connectivity {
         let now = self.rt.now();
         let cluster = self.router.core.cluster.as_mut();
-        cluster.map_or(Connectivity::All, |cluster| cluster.members.probe_peers(now))
+        cluster.map_or(Connectivity::All, |cluster| cluster.members.probe_peers(&mut cluster.peers, now))
     }
 
     /// Sends this core's view of the cluster to the other cores, if it has changed.
     pub(super) fn share_view(&mut self) {
         if let Some(cluster) = &mut self.router.core.cluster {
-            let has_dirty_slices = self.router.repair.dirty_slice_targets(&cluster.members);
+            let has_dirty_slices = self.router.repair.dirty_slice_targets(&cluster.peers);
             let owes_slices = !self.router.repair.unsent_slices(&cluster.members).is_empty();
             let links = self.inbound_links.values();
             let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
             let port = &mut self.router.core.shards.port;
-            cluster.members.share_view(has_dirty_slices, owes_slices, linked_cores, port);
+            cluster.members.share_view(&cluster.peers, has_dirty_slices, owes_slices, linked_cores, port);
         }
     }
 

@@ -65,29 +65,30 @@ pub(in crate::node) async fn load_cluster_state(
     };
     // Purge nothing until core 0 reports which tombstones all replicas have.
     core.shards.shared.limit_purging(0);
-    let members = &mut cluster.members;
-    let clock = clock_bound::read(rt, &members.dir).await?;
+    let clock = clock_bound::read(rt, &cluster.members.dir).await?;
     let clock_floor = Version::at_ms(clock.bound_ms);
-    members.rollback_guard.state = clock.rollback_state;
+    cluster.members.rollback_guard.state = clock.rollback_state;
     core.shards.clock.observe(clock_floor);
-    members.origin = read_origin(&core.shards, &members.dir).await;
-    let stored_members = MembersFile::open(rt, &members.dir).await?;
-    if !members.config.reconfig.reforms {
-        stored_members.check_backup(&members.config.topology).map_err(|bad| NodeError::OtherMembers(bad.why))?;
+    cluster.members.origin = read_origin(&core.shards, &cluster.members.dir).await;
+    let stored_members = MembersFile::open(rt, &cluster.members.dir).await?;
+    if !cluster.members.config.reconfig.reforms {
+        stored_members
+            .check_backup(&cluster.members.config.topology)
+            .map_err(|bad| NodeError::OtherMembers(bad.why))?;
     }
-    let epoch_file = EpochFile::open(rt, &members.dir).await.map_err(|bad| match bad.kind {
+    let epoch_file = EpochFile::open(rt, &cluster.members.dir).await.map_err(|bad| match bad.kind {
         Some(_) => bad.into(),
         None => NodeError::LostVotes(bad.why),
     })?;
     if epoch_file.epoch.is_none() {
-        if !members.config.reconfig.reforms && !stored_members.decided {
-            members.check_list(&stored_members).map_err(NodeError::EditedList)?;
+        if !cluster.members.config.reconfig.reforms && !stored_members.decided {
+            cluster.members.check_list(&stored_members).map_err(NodeError::EditedList)?;
         }
-        members.load_foreign_slices(&stored_members).await?;
+        cluster.members.load_foreign_slices(&stored_members).await?;
     }
-    let epoch_file = members.restore(stored_members, epoch_file);
-    core.shards.shared.placement.set(members.placement_id());
-    reconfig.begin(&mut core.shards, members, epoch_file);
+    let epoch_file = cluster.members.restore(&mut cluster.peers, stored_members, epoch_file);
+    core.shards.shared.placement.set(cluster.members.placement_id(&cluster.peers));
+    reconfig.begin(&mut core.shards, cluster, epoch_file);
     Ok(clock_floor)
 }
 
@@ -162,7 +163,7 @@ pub(in crate::node) async fn persist_startup_state(
         || members.hand_over.may_gain_slices()
         || members.is_awaiting_unstored()
     {
-        cluster.members.write_members_file().await.map_err(failed)?;
+        cluster.members.write_members_file(&cluster.peers).await.map_err(failed)?;
     }
     reconfig.record_start().await.map_err(failed)
 }
@@ -172,18 +173,17 @@ pub(in crate::node) async fn load_purge_state(rt: &Rt, core: &mut Core, found: &
     let Some(cluster) = &mut core.cluster else {
         return Ok(());
     };
-    let members = &mut cluster.members;
-    let stored = purge_file::read(rt, &members.dir).await?;
+    let stored = purge_file::read(rt, &cluster.members.dir).await?;
     let has_rows = found.may_have_rows(core.shards.owners.shards());
-    let clock = clock_bound::read(rt, &members.dir).await?;
+    let clock = clock_bound::read(rt, &cluster.members.dir).await?;
     // A time in the future stems from a wrong clock, and would keep the directory from ever counting as an old copy.
     let empty_ms = clock.empty_ms.filter(|empty_ms| *empty_ms <= rt.wall_ms()).unwrap_or_default();
     if !has_rows {
-        cluster.clock_writer.record_empty_start(members, clock).await;
+        cluster.clock_writer.record_empty_start(&cluster.members, clock).await;
     }
-    let backup_ms = members.origin.as_ref().map_or(0, |origin| origin.began_ms);
+    let backup_ms = cluster.members.origin.as_ref().map_or(0, |origin| origin.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms).max(empty_ms));
-    cluster.purging.start(members, stored, age_ms, &mut core.shards.port).await;
+    cluster.purging.start(&mut cluster.members, &mut cluster.peers, stored, age_ms, &mut core.shards.port).await;
     Ok(())
 }
 
@@ -205,7 +205,7 @@ pub(in crate::node) async fn open_shards(
         let opening = opening?;
         let hints = match &core.cluster {
             Some(cluster) => {
-                let opened = OpenedHints::open(shards, &cluster.members, &shard_options).await;
+                let opened = OpenedHints::open(shards, cluster, &shard_options).await;
                 Some(opened.map_err(|error| cannot_open(shard, error))?)
             }
             None => None,
@@ -242,7 +242,7 @@ pub(in crate::node) async fn open_shards(
         };
         if let (Some(cluster), Some(hints)) = (&mut core.cluster, hints) {
             found.owed.union(&hints.owed);
-            let handoff = hints.start_handoff(shards, &cluster.members, has_rows, &written_alone).await;
+            let handoff = hints.start_handoff(shards, cluster, has_rows, &written_alone).await;
             repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
         }
     }
@@ -378,7 +378,7 @@ pub(in crate::node) async fn wait_for_all_cores(
     }
     any_has_rows |= rt.core() == 0 && found.may_have_rows(shards);
     if let Some(cluster) = core.cluster.as_mut().filter(|_| any_has_rows) {
-        cluster.members.on_rows_found();
+        cluster.members.on_rows_found(&cluster.peers);
     }
     Some(early)
 }

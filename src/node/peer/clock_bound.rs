@@ -168,8 +168,8 @@ impl ClockWriter {
     /// Writes the first clock bound. Core 0 calls this before any core may coordinate a write. No clock of this node is
     /// ahead of `newest`. The clocks of the other members are known by now, which matters because a wrong wall clock
     /// must not raise the time at which the next start begins.
-    pub(crate) async fn init(&mut self, members: &mut Membership, newest: Version) {
-        let Membership { rt, peers, rollback_guard, serving, .. } = members;
+    pub(crate) async fn init(&mut self, members: &mut Membership, peers: &Peers, newest: Version) {
+        let Membership { rt, rollback_guard, serving, .. } = members;
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
         bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
         let rollback_state = rollback_guard.next_state(peers);
@@ -186,8 +186,8 @@ impl ClockWriter {
 
     /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
     /// the wall clock of this iteration of the event loop.
-    pub(crate) fn renew(&mut self, members: &mut Membership, wall_ms: u64) {
-        let Membership { rt, peers, rollback_guard, serving, .. } = members;
+    pub(crate) fn renew(&mut self, members: &mut Membership, peers: &Peers, wall_ms: u64) {
+        let Membership { rt, rollback_guard, serving, .. } = members;
         let now = rt.now();
         let Some(bound) = &mut self.bound else {
             return;
@@ -213,10 +213,10 @@ impl ClockWriter {
 
     /// Lowers the bound at a graceful shutdown. `reached` is the highest version that the clocks have reached. All
     /// cores have reported theirs, unless one took too long to stop.
-    pub(crate) async fn lower(&mut self, members: &Membership, wall_ms: u64, reached: Version) {
+    pub(crate) async fn lower(&mut self, members: &Membership, peers: &Peers, wall_ms: u64, reached: Version) {
         // A core that has drained may still have assigned versions for the clients of a slower core.
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
-        let least_ms = reached_ms.max(trusted_wall_ms(&members.peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
+        let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(bound) = &self.bound {
             let bytes = encode(least_ms.max(bound.started_ahead_ms), members.rollback_guard.state);
             if let Err(why) = self.file.write_now(&members.rt, &bytes).await {

@@ -1,9 +1,9 @@
 //! This node's relation to the other members: outbound links to them, their identities, and whether this node may serve
 //! clients.
 //!
-//! Start reading at `Membership`, which holds everything that one core knows about the cluster. It contains `Peers`,
-//! the core's pool of links, and reacts to the pool's events. Each request that is sent through the pool gets exactly
-//! one response, or `Lost`.
+//! Start reading at `Peers`, a core's pool of links. Each request that is sent through the pool gets exactly one
+//! response, or `Lost`. `Membership` stands beside the pool, holds the replica placement, and reacts to the pool's
+//! events.
 //!
 //! - Links: `link::peers` is the pool, `link::connect` opens links, `link::peer_status` says what they have revealed
 //!   about each peer, and `link::epoch_change` adapts them to a new epoch. `membership::handshake` decides which
@@ -17,7 +17,7 @@
 //!   service.
 //! - Reporting: `membership::view` merges the views of all cores, and `log_messages` words the log messages.
 //!
-//! Two types keep a file of their own, and borrow the `Membership`. `clock_bound::ClockWriter` keeps versions from
+//! Two types keep a file of their own, and borrow those two. `clock_bound::ClockWriter` keeps versions from
 //! going back after a restart. `purging::Purging` decides which tombstones may be purged, and stores its watermarks in
 //! the format of `purge_file`.
 //!

@@ -96,6 +96,7 @@ impl Purging {
     pub(crate) async fn start(
         &mut self,
         members: &mut Membership,
+        peers: &mut Peers,
         stored: Option<Watermarks>,
         age_ms: Option<u64>,
         port: &mut Port<Msg>,
@@ -121,15 +122,15 @@ impl Purging {
             unwritten: None,
             passes: vec![None; port.cores()],
             problems: vec![None; port.cores()],
-            epoch: members.peers.member_table.epoch.number,
+            epoch: peers.member_table.epoch.number,
             polls: Map::default(),
             shared: None,
             held_since_ms: None,
         };
         self.controller = Some(Box::new(controller));
         self.state = PurgeState { stored: watermarks, started_empty: age_ms.is_none(), ..PurgeState::default() };
-        self.update_rollback_guard(members);
-        self.advance(members, port);
+        self.update_rollback_guard(members, peers);
+        self.advance(members, peers, port);
     }
 
     /// Returns the purge limit and the watermarks, as core 0 has decided them.
@@ -168,31 +169,37 @@ impl Purging {
     }
 
     /// Handles a message from another core.
-    pub(crate) fn on_message(&mut self, members: &mut Membership, core: usize, message: PurgeMessage) {
+    pub(crate) fn on_message(
+        &mut self,
+        members: &mut Membership,
+        peers: &mut Peers,
+        core: usize,
+        message: PurgeMessage,
+    ) {
         match (message, &mut self.controller) {
             (PurgeMessage::Pass(pass), Some(controller)) => controller.passes[core] = Some(pass),
             (PurgeMessage::Problem(problem), Some(controller)) => controller.problems[core] = problem,
             (PurgeMessage::Pass(_) | PurgeMessage::Problem(_), None) => {}
             (PurgeMessage::State(state), _) => {
                 self.state = state;
-                self.update_rollback_guard(members);
+                self.update_rollback_guard(members, peers);
             }
         }
     }
 
     /// On core 0, advances the state. It runs with each heartbeat.
-    pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
+    pub(crate) fn advance(&mut self, members: &mut Membership, peers: &mut Peers, port: &mut Port<Msg>) {
         if let Some(controller) = &mut self.controller {
             // A handshake may have found the directory outdated, which must be stored and sent to the other cores.
             self.state.stored.outdated |= members.rollback_guard.tombstones.is_outdated;
             controller.tracker.note_purged(members.rollback_guard.peers_purged_ms);
-            controller.advance(&mut self.state, members, port);
-            self.update_rollback_guard(members);
+            controller.advance(&mut self.state, members, peers, port);
+            self.update_rollback_guard(members, peers);
         }
     }
 
     /// Passes on what handshakes must know of the watermarks.
-    fn update_rollback_guard(&self, members: &mut Membership) {
+    fn update_rollback_guard(&self, members: &mut Membership, peers: &mut Peers) {
         let PurgeState { stored, started_empty, .. } = self.state;
         members.rollback_guard.tombstones = TombstoneHistory {
             age_ms: stored.age_ms(),
@@ -200,7 +207,7 @@ impl Purging {
             started_empty,
             is_outdated: stored.outdated,
         };
-        members.stop_serving_if_rolled_back();
+        members.stop_serving_if_rolled_back(peers);
     }
 }
 
@@ -208,9 +215,9 @@ impl PurgeController {
     /// Records the majority's time as the age of a new directory, if the local clock is behind. Call it before the
     /// first write of `CLOCK`, which then holds no real time. Without `PURGE`, the next start would take the age from
     /// there, and the directory would count as outdated.
-    pub(crate) async fn record_age_if_clock_is_behind(&mut self, members: &Membership) {
+    pub(crate) async fn record_age_if_clock_is_behind(&mut self, members: &Membership, peers: &Peers) {
         let rt = &members.rt;
-        let clocks = &members.peers.clocks;
+        let clocks = &peers.clocks;
         if let Some(wall_ms) = clocks.majority_wall_ms_if_behind(rt.now())
             && self.tracker.set_first_baseline(wall_ms)
         {
@@ -222,25 +229,25 @@ impl PurgeController {
     }
 
     /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change.
-    fn advance(&mut self, state: &mut PurgeState, members: &mut Membership, port: &mut Port<Msg>) {
+    fn advance(&mut self, state: &mut PurgeState, members: &mut Membership, peers: &mut Peers, port: &mut Port<Msg>) {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
-        let is_unreplicated = members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
-        if members.peers.member_table.role != Role::Member {
+        let is_unreplicated = members.replication_factor() == 1 && peers.member_table.epoch.next.is_none();
+        if peers.member_table.role != Role::Member {
             state.warning = None;
         } else if is_unreplicated {
             state.limit_ms = u64::MAX;
             state.warning = None;
         } else {
-            self.poll_members(&mut members.peers);
-            self.decide_limit(state, members);
+            self.poll_members(peers);
+            self.decide_limit(state, members, peers);
         }
         // A former replica may still have a value that a tombstone must replace, however old that tombstone is.
-        if members.may_be_rebalancing() {
-            self.hold(state, members);
+        if members.may_be_rebalancing(peers) {
+            self.hold(state, members, peers);
         } else {
             self.held_since_ms = None;
         }
-        self.store_watermarks(&mut state.stored, &members.peers);
+        self.store_watermarks(&mut state.stored, peers);
         if self.shared.as_ref() != Some(state) {
             let message = || MsgKind::Purge(Box::new(PurgeMessage::State(state.clone())));
             broadcast(&members.rt, port, message);
@@ -249,17 +256,16 @@ impl PurgeController {
     }
 
     /// Stops all purging. If that waits for members that are down, it names them, unless the tracker already does.
-    fn hold(&mut self, state: &mut PurgeState, members: &Membership) {
+    fn hold(&mut self, state: &mut PurgeState, members: &Membership, peers: &Peers) {
         state.limit_ms = 0;
         let wall_ms = members.rt.wall_ms();
         let since_ms = *self.held_since_ms.get_or_insert(wall_ms);
-        let peers = &members.peers;
         let down: Vec<NodeId> = peers.others().filter(|node| peers.state(*node) == PeerState::Down).collect();
         let is_explained = state.warning.as_ref().is_some_and(|warning| !warning.is_by_age());
         let is_serving = members.serving.has_probed_peers && peers.member_table.role == Role::Member;
         if is_serving && !down.is_empty() && !is_explained {
             let blockage = Blockage { members: down, are_down: true, since_ms };
-            state.warning = Some(blockage_warning(members, &blockage, wall_ms));
+            state.warning = Some(blockage_warning(members, peers, &blockage, wall_ms));
         }
     }
 
@@ -317,8 +323,7 @@ impl PurgeController {
     }
 
     /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
-    fn decide_limit(&mut self, state: &mut PurgeState, members: &Membership) {
-        let peers = &members.peers;
+    fn decide_limit(&mut self, state: &mut PurgeState, members: &Membership, peers: &Peers) {
         let has_probed_peers = members.serving.has_probed_peers;
         let other = |node| Peer {
             node,
@@ -345,7 +350,7 @@ impl PurgeController {
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
         let blockage = self.tracker.blockage(&seen);
-        let mut blocked = blockage.map(|blockage| blockage_warning(members, &blockage, seen.wall_ms));
+        let mut blocked = blockage.map(|blockage| blockage_warning(members, peers, &blockage, seen.wall_ms));
         if let Some(warning) = &mut blocked
             && warning.reason == Reason::RepairIncomplete
         {
@@ -409,22 +414,22 @@ impl PurgeController {
 }
 
 /// Returns the warning that purging is held up.
-fn blockage_warning(members: &Membership, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
+fn blockage_warning(members: &Membership, peers: &Peers, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
     let reason = if !blockage.are_down {
         Reason::RepairIncomplete
-    } else if blockage.members.iter().all(|node| members.peers.is_too_old(*node)) {
+    } else if blockage.members.iter().all(|node| peers.is_too_old(*node)) {
         Reason::OlderVersion
     } else {
         Reason::MemberDown
     };
-    let names = names_of(&members.peers, blockage.members.iter().copied());
+    let names = names_of(peers, blockage.members.iter().copied());
     let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
     warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(members.config.gc_grace);
     // Several members that are down together are more likely cut off than lost.
     if let [down] = blockage.members[..]
         && reason == Reason::MemberDown
         && warning.needs_attention
-        && could_remove(members, down)
+        && could_remove(members, peers, down)
     {
         warning.suggest_removal();
     }
@@ -432,11 +437,11 @@ fn blockage_warning(members: &Membership, blockage: &Blockage, wall_ms: u64) -> 
 }
 
 /// True if the others would agree to remove `down` without further arguments, as far as this node knows.
-fn could_remove(members: &Membership, down: NodeId) -> bool {
-    let epoch = &members.peers.member_table.epoch;
-    let remaining = members.peers.others().count();
+fn could_remove(members: &Membership, peers: &Peers, down: NodeId) -> bool {
+    let epoch = &peers.member_table.epoch;
+    let remaining = peers.others().count();
     // A name in `-peers` that has never answered may be mistyped.
-    let is_known = epoch.number > 0 || members.known_members.identities.has_met(members.peers.member_table.name(down));
+    let is_known = epoch.number > 0 || members.known_members.identities.has_met(peers.member_table.name(down));
     epoch.next.is_none()
         && !epoch.has_zone_replicas()
         && is_known

@@ -26,9 +26,9 @@ use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
 use crate::data_dir::backup::label::LABEL;
+use crate::node::core::ClusterState;
 use crate::node::messages::epoch::{CoreEpochStatus, EpochMsg, StreamProgress};
 use crate::node::peer::config::ClusterSettings;
-use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::epoch_file::{EpochFile, FILE};
 use crate::node::peer::membership::identities::Identities;
 use crate::node::peer::membership::member_table::Role;
@@ -124,23 +124,23 @@ struct CoreProgress {
 impl EpochState {
     pub(super) fn new(
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         file: EpochFile,
         calls: &Rc<Calls<Reconfig>>,
     ) -> Rc<EpochState> {
         let core_progress = CoreProgress {
             statuses: vec![None; shards.owners.cores()],
             is_fenced: true,
-            slice_counts: slice_counts(&members.placement, Some(members.config.me)),
+            slice_counts: slice_counts(&cluster.members.placement, Some(cluster.members.config.me)),
             ..CoreProgress::default()
         };
         Rc::new(EpochState {
             rt: shards.rt.clone(),
-            config: Rc::clone(&members.config),
+            config: Rc::clone(&cluster.members.config),
             logger: shards.logger.clone(),
             calls: Rc::clone(calls),
-            dir: members.dir.clone(),
-            node_uuid: members.peers.node_uuid(),
+            dir: cluster.members.dir.clone(),
+            node_uuid: cluster.peers.node_uuid(),
             shards: shards.owners.shards(),
             partitioner: Cell::new(shards.partitioner()),
             is_partitioner_durable: Cell::new(true),

@@ -39,7 +39,6 @@ use super::core::outbox::{Handover, Outbox};
 use super::messages::address::ReplyTo;
 use super::messages::epoch::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
-use super::peer::membership::Membership;
 use super::peer::membership::epoch_file::EpochFile;
 use super::peer::membership::member_table::Role;
 use super::shards::{Barrier, Shards};
@@ -56,6 +55,8 @@ use crate::cluster::PeerState;
 use crate::cluster::change::ChangeRequest;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
+use crate::node::core::ClusterState;
+use crate::node::peer::link::peers::Peers;
 use crate::rt::net::{Net, Token};
 use crate::wire::protocol::moving::{MoveRequest, PullStatus, ShardOf};
 
@@ -102,7 +103,7 @@ impl TaskOwner for Reconfig {
 pub(crate) struct CoreParts<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
-    pub members: &'a mut Membership,
+    pub cluster: &'a mut ClusterState,
     pub outbox: &'a mut Outbox,
 }
 
@@ -127,12 +128,12 @@ impl Reconfig {
     }
 
     /// Initialises the state from the content of `EPOCH` at startup. The stored epoch is fenced at once.
-    pub(crate) fn begin(&mut self, shards: &mut Shards, members: &Membership, epoch_file: EpochFile) {
+    pub(crate) fn begin(&mut self, shards: &mut Shards, cluster: &ClusterState, epoch_file: EpochFile) {
         self.min_epoch = epoch_file.number();
         self.status.drained_epoch = self.min_epoch;
-        set_clock_origin(shards, members);
+        set_clock_origin(shards, &cluster.peers);
         if shards.rt.core() == 0 {
-            self.epoch_state = Some(EpochState::new(shards, members, epoch_file, &self.calls));
+            self.epoch_state = Some(EpochState::new(shards, cluster, epoch_file, &self.calls));
         }
     }
 
@@ -155,13 +156,13 @@ impl Reconfig {
     }
 
     fn begin_rpc(&mut self, parts: &mut CoreParts<'_>, rpc: Rpc) {
-        self.rpcs.begin(parts.net, &parts.members.peers, rpc);
+        self.rpcs.begin(parts.net, &parts.cluster.peers, rpc);
         self.due = self.due.or(Some(parts.shards.rt.now() + TICK));
     }
 
     /// Handles readiness of a socket if it belongs to a membership RPC. Returns false if it does not.
-    pub(crate) fn on_ready(&mut self, net: &mut Net, members: &Membership, token: Token, buffer: &mut [u8]) -> bool {
-        self.rpcs.on_ready(net, &members.peers, token, buffer)
+    pub(crate) fn on_ready(&mut self, net: &mut Net, peers: &Peers, token: Token, buffer: &mut [u8]) -> bool {
+        self.rpcs.on_ready(net, peers, token, buffer)
     }
 
     /// Sends a message from core 0 to all cores, including itself.
@@ -193,26 +194,26 @@ impl Reconfig {
             (EpochMsg::Adopt(epoch, is_rolled_back), _) => self.adopt(parts, Rc::new(epoch), is_rolled_back),
             (EpochMsg::SetPartitioner(partitioner), _) => {
                 parts.shards.shared.set_partitioner(partitioner);
-                parts.members.peers.set_partitioner(partitioner);
+                parts.cluster.peers.set_partitioner(partitioner);
             }
             (EpochMsg::Fence(number), _) => {
                 self.min_epoch = self.min_epoch.max(number);
                 self.fence = Some(parts.shards.barrier(self.fence.take()));
             }
             (EpochMsg::StartStreaming { number, streamed, to_clean }, _)
-                if number == parts.members.peers.member_table.epoch.number =>
+                if number == parts.cluster.peers.member_table.epoch.number =>
             {
                 self.status.streaming_epoch = Some(number);
                 self.transfer_epoch = Some(number);
                 self.to_clean = Some(to_clean).filter(|slices| !slices.is_empty());
-                self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.calls);
-                self.pulling = Pulling::start(parts.shards, parts.members, &streamed, &self.calls);
+                self.streaming = Streaming::start(parts.shards, parts.cluster, &streamed, &self.calls);
+                self.pulling = Pulling::start(parts.shards, parts.cluster, &streamed, &self.calls);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
             (EpochMsg::StreamingCores(cores), _) => {
                 self.streaming.iter().for_each(|streaming| streaming.share_rate_among(cores))
             }
-            (EpochMsg::Drain(step), _) => parts.members.serving.drain_step = Some(step),
+            (EpochMsg::Drain(step), _) => parts.cluster.members.serving.drain_step = Some(step),
         }
         self.poll_soon();
     }
@@ -220,18 +221,18 @@ impl Reconfig {
     /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous
     /// epoch, and begins to connect to the joining nodes.
     fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
-        let members = &mut *parts.members;
-        let role = members.role_in(&epoch, is_rolled_back);
-        let was_member = members.peers.member_table.role == Role::Member;
-        let joiners = members.on_epoch_change(parts.net, &epoch, role);
-        if let Some(member) = members.peers.member_table.own_member().filter(|_| !was_member) {
+        let cluster = &mut *parts.cluster;
+        let role = cluster.members.role_in(&cluster.peers, &epoch, is_rolled_back);
+        let was_member = cluster.peers.member_table.role == Role::Member;
+        let joiners = cluster.members.on_epoch_change(&mut cluster.peers, parts.net, &epoch, role);
+        if let Some(member) = cluster.peers.member_table.own_member().filter(|_| !was_member) {
             // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
             // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
             let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
             self.min_epoch = epoch.number - u64::from(!is_replacement);
             // Rows may arrive from now on. By the placement of its start, the node would be their only replica.
-            members.update_placement();
-            set_clock_origin(parts.shards, members);
+            cluster.members.update_placement(&cluster.peers);
+            set_clock_origin(parts.shards, &cluster.peers);
         }
         parts.outbox.handovers.push_back(Handover::EpochAdopted);
 
@@ -244,7 +245,7 @@ impl Reconfig {
         self.transfer_epoch = None;
         let mut wait = JoinerWait::new(joiners, parts.shards.rt.now());
         if let Some(earlier) = self.connecting.take() {
-            wait.inherit(earlier, &parts.members.peers.member_table.others);
+            wait.inherit(earlier, &parts.cluster.peers.member_table.others);
         }
         self.connecting = Some(wait);
     }
@@ -261,14 +262,15 @@ impl Reconfig {
     ) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch_placement(parts, now);
-        let members = &mut *parts.members;
+        let cluster = &mut *parts.cluster;
         let shards = &*parts.shards;
         self.old_placements.retain(|(_, placement)| placement.strong_count() > 0);
-        let oldest_in_flight = self.old_placements.first().map_or(members.placement.number, |(number, _)| *number);
-        if oldest_in_flight != members.peers.oldest_epoch {
-            members.peers.announce_watermark(oldest_in_flight);
+        let oldest_in_flight =
+            self.old_placements.first().map_or(cluster.members.placement.number, |(number, _)| *number);
+        if oldest_in_flight != cluster.peers.oldest_epoch {
+            cluster.peers.announce_watermark(oldest_in_flight);
         }
-        let number = members.peers.member_table.epoch.number;
+        let number = cluster.peers.member_table.epoch.number;
         let mut status = CoreEpochStatus {
             outbound_epoch: oldest_in_flight,
             inbound_epoch: inbound_watermark.min(number),
@@ -278,7 +280,7 @@ impl Reconfig {
         if self.fence.take_if(|fence| shards.has_passed(fence)).is_some() {
             status.drained_epoch = self.min_epoch;
             if self.min_epoch == number {
-                members.peers.disconnect_former_members(parts.net);
+                cluster.peers.disconnect_former_members(parts.net);
             }
         }
         status.streamed = self.streaming.as_ref().map(|streaming| streaming.progress()).unwrap_or_default();
@@ -294,13 +296,14 @@ impl Reconfig {
         status.headroom_bytes = stores().map(|store| store.headroom_bytes()).sum();
         status.is_full = stores().any(|store| store.refuses_puts());
         status.cleanup_bytes += u64::from(self.to_clean.is_some());
-        self.rpcs.poll(parts.net, &members.peers);
-        let mut epoch_mismatch = std::mem::take(&mut members.peers.epoch_mismatch);
+        self.rpcs.poll(parts.net, &cluster.peers);
+        let mut epoch_mismatch = std::mem::take(&mut cluster.peers.epoch_mismatch);
         epoch_mismatch.extend(ahead);
-        let is_settled =
-            status.streaming_epoch == Some(number) && self.rpcs.is_idle() && members.serving.drain_step.is_none();
+        let is_settled = status.streaming_epoch == Some(number)
+            && self.rpcs.is_idle()
+            && cluster.members.serving.drain_step.is_none();
         if let Some(epoch_state) = &self.epoch_state {
-            epoch_state.poll(peer_summary(members));
+            epoch_state.poll(peer_summary(cluster));
         }
         self.status = status.clone();
         if self.reported_status.as_ref() != Some(&status) {
@@ -315,17 +318,17 @@ impl Reconfig {
     /// Switches routing to the latest epoch once the joining nodes can be used or the deadline has passed. Returns
     /// true if it has switched.
     fn switch_placement(&mut self, parts: &mut CoreParts<'_>, now: Instant) -> bool {
-        let members = &mut *parts.members;
-        let latest = members.peers.member_table.epoch.number;
+        let cluster = &mut *parts.cluster;
+        let latest = cluster.peers.member_table.epoch.number;
         let epochs_behind = self.old_placements.first().map_or(0, |(oldest, _)| latest.saturating_sub(*oldest));
-        let is_connected = |node| members.peers.is_connected_or_rejected(node);
+        let is_connected = |node| cluster.peers.is_connected_or_rejected(node);
         let is_over = |wait: &mut JoinerWait| wait.is_over(now, epochs_behind, is_connected);
         if self.connecting.take_if(is_over).is_none() {
             return false;
         }
-        self.old_placements.push((members.placement.number, Rc::downgrade(&members.placement)));
-        members.switch_placement();
-        set_clock_origin(parts.shards, members);
+        self.old_placements.push((cluster.members.placement.number, Rc::downgrade(&cluster.members.placement)));
+        cluster.members.switch_placement(&cluster.peers);
+        set_clock_origin(parts.shards, &cluster.peers);
         parts.outbox.handovers.push_back(Handover::PlacementChanged);
         true
     }
@@ -384,13 +387,13 @@ impl Reconfig {
     pub(crate) fn request_change(
         &self,
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         reply_to: ReplyTo,
         change: Option<ChangeRequest>,
     ) {
         if let Some(epoch_state) = self.epoch_state.clone() {
             // The node may have begun to serve since the last poll.
-            epoch_state.peer_summary.replace(peer_summary(members));
+            epoch_state.peer_summary.replace(peer_summary(cluster));
             shards.reply_later(reply_to, async move {
                 Reply::Changed(Box::new(match change {
                     Some(change) => epoch_state.execute_change(change).await,
@@ -410,23 +413,23 @@ impl Reconfig {
 }
 
 /// Makes this core's clock assign versions with the member number that this node has in the current epoch.
-fn set_clock_origin(shards: &mut Shards, members: &Membership) {
-    if let Some(member) = members.peers.member_table.own_member() {
+fn set_clock_origin(shards: &mut Shards, peers: &Peers) {
+    if let Some(member) = peers.member_table.own_member() {
         let core = shards.rt.core() as u32;
         shards.clock.set_origin(u32::from(member.number) << ORIGIN_CORE_BITS | core);
     }
 }
 
 /// Collects what the epoch state and its tasks need to know about the other members.
-fn peer_summary(members: &Membership) -> PeerSummary {
-    let peers = &members.peers;
+fn peer_summary(cluster: &ClusterState) -> PeerSummary {
+    let peers = &cluster.peers;
     let up = peers.member_table.others.iter().filter(|node| peers.state(**node) != PeerState::Down);
     PeerSummary {
-        identities: members.known_members.identities.clone(),
+        identities: cluster.members.known_members.identities.clone(),
         up: up.map(|node| peers.member_table.name(*node).to_owned()).collect(),
-        has_incomplete_replica: members.has_incomplete_replica(),
-        not_serving_reason: members.may_serve(false).err().map(|not| not.why),
-        is_list_confirmed: members.serving.is_list_confirmed,
-        is_rolled_back: members.rollback_guard.is_rolled_back(),
+        has_incomplete_replica: cluster.members.has_incomplete_replica(&cluster.peers),
+        not_serving_reason: cluster.members.may_serve(&cluster.peers, false).err().map(|not| not.why),
+        is_list_confirmed: cluster.members.serving.is_list_confirmed,
+        is_rolled_back: cluster.members.rollback_guard.is_rolled_back(),
     }
 }

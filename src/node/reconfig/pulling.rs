@@ -15,10 +15,10 @@ use super::Reconfig;
 use super::transfer::{Delay, PAGE_BYTES, PAGE_ROWS, Transfer, saved_key};
 use crate::base::bugs::{self, Bug};
 use crate::base::rows::Rows;
+use crate::node::core::ClusterState;
 use crate::node::messages::address::ReplyTo;
 use crate::node::messages::epoch::StreamProgress;
 use crate::node::messages::mesh::{PromiseCheck, Reply};
-use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
@@ -66,11 +66,11 @@ impl Pulling {
     /// records by having an entry for each shard.
     pub(super) fn start(
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         saved: &BTreeMap<u16, StreamProgress>,
         calls: &Rc<Calls<Reconfig>>,
     ) -> Option<Rc<Pulling>> {
-        if !members.peers.member_table.is_joining() || saved.is_empty() {
+        if !cluster.peers.member_table.is_joining() || saved.is_empty() {
             return None;
         }
         let own = shards.owners.shards_of(shards.rt.core());
@@ -81,9 +81,9 @@ impl Pulling {
         };
         let memory_share = shards.rt.memory_pool().size() as usize / shards.owners.cores();
         let pulling = Rc::new(Pulling {
-            transfer: Transfer::new(shards, members.placement.number),
+            transfer: Transfer::new(shards, cluster.members.placement.number),
             calls: Rc::clone(calls),
-            senders: Sender::all(members),
+            senders: Sender::all(cluster),
             shard_count: shards.owners.shards(),
             memory_bytes: memory_share.min(shards.shared.tunables.pull_bytes_per_core_max),
             statuses: RefCell::new(progress.iter().map(|(shard, saved)| (*shard, status_of(saved))).collect()),

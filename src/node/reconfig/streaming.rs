@@ -40,9 +40,9 @@ use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::placement::SliceTransfer;
+use crate::node::core::ClusterState;
 use crate::node::messages::epoch::StreamProgress;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::task::{Calls, TRANSFER_DUTY_CYCLE};
 use crate::store::Store;
@@ -81,14 +81,14 @@ impl Streaming {
     /// progress that an earlier process has saved.
     pub(super) fn start(
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         streamed: &BTreeMap<u16, StreamProgress>,
         calls: &Rc<Calls<Reconfig>>,
     ) -> Option<Rc<Streaming>> {
-        let placement = &members.placement;
-        let member_table = &members.peers.member_table;
+        let placement = &cluster.members.placement;
+        let member_table = &cluster.peers.member_table;
         placement.next.as_ref().and(member_table.own_member())?;
-        let transfers = placement.transfers().into_iter().filter(|transfer| transfer.from == members.config.me);
+        let transfers = placement.transfers().into_iter().filter(|transfer| transfer.from == cluster.members.config.me);
         let transfers: Vec<_> = transfers
             .map(|transfer| {
                 let name = member_table.name(transfer.to).to_owned();
@@ -106,17 +106,17 @@ impl Streaming {
             shard_count: shards.owners.shards(),
             calls: Rc::clone(calls),
             paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
-            old_replicas: OldReplicas::new(shards, members, &slices),
+            old_replicas: OldReplicas::new(shards, &cluster.members, &slices),
             slices,
             transfers,
-            move_rate: members.config.reconfig.move_rate,
+            move_rate: cluster.members.config.reconfig.move_rate,
             sharing_cores: Cell::new(shards.owners.cores()),
             progress: RefCell::new(
                 own.clone().map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default())).collect(),
             ),
             history_positions: RefCell::default(),
-            replicated_slices: placement.slices_of(members.config.me).len(),
-            pulls: Pulls::new(member_table.joiners(), members.config.pull_rate()),
+            replicated_slices: placement.slices_of(cluster.members.config.me).len(),
+            pulls: Pulls::new(member_table.joiners(), cluster.members.config.pull_rate()),
         });
         let task = Rc::clone(&streaming);
         shards.rt.spawn(async move {
@@ -180,7 +180,7 @@ impl Streaming {
     /// Gets the store of one of this core's shards from the event loop.
     async fn store(&self, shard: u16) -> Result<Rc<Store>, String> {
         let store = self.calls.call(move |(_, parts)| {
-            let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
+            let is_complete = parts.cluster.members.bootstrap.incomplete_slices().is_none();
             parts.shards.local(shard).filter(|_| is_complete).cloned()
         });
         store.await.ok_or_else(|| "the local replica is incomplete".to_owned())
@@ -311,7 +311,7 @@ impl Streaming {
     async fn send_history(&self, transfer: &SliceTransfer, name: &str, message: HistoryMessage) -> Result<(), String> {
         let node = transfer.to;
         let message = Message::History(message);
-        let response = self.calls.call(move |(_, parts)| parts.members.peers.ask(node, None, &message)).await;
+        let response = self.calls.call(move |(_, parts)| parts.cluster.peers.ask(node, None, &message)).await;
         match response.await {
             // Only a joining member takes a grace.
             PeerResponse::Refused(RefusalReason::Unsupported) => Ok(()),
@@ -347,7 +347,7 @@ impl Streaming {
         let slices: Vec<Slice> = rows.iter().map(|row| self.partitioner.hash(row.key).slice()).collect();
         let start_send = |node, rows: &Rc<Rows>| {
             let rows = Rc::clone(rows);
-            self.calls.call(move |(_, parts)| parts.members.peers.ask_to_write(node, &rows))
+            self.calls.call(move |(_, parts)| parts.cluster.peers.ask_to_write(node, &rows))
         };
         // All first attempts begin before any is awaited, so that the receivers write at the same time.
         let mut bytes = 0;

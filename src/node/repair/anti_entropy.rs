@@ -176,7 +176,7 @@ impl Passes {
     fn on(&mut self, kind: PassKind, core: &RepairParts<'_>, event: Event) -> Step {
         let step = match kind {
             PassKind::Routine => self.routine.on(core, event),
-            PassKind::Full => self.full.on(core.shards, core.members, event),
+            PassKind::Full => self.full.on(core.shards, core.cluster, event),
         };
         if matches!(step, Step::Ended { .. }) {
             *self.buffers(kind) = Rc::default();
@@ -192,12 +192,12 @@ impl Passes {
 /// Returns the filter for the rows to compare. It excludes rows so recent that they may still be in flight, and
 /// tombstones that may be purged. Any other tombstone is sent even to a replica that has no row for its key, because an
 /// old value may still reach that replica.
-fn repair_filter(RepairParts { shards, members, purging, .. }: &RepairParts<'_>) -> RepairFilter {
+fn repair_filter(RepairParts { shards, cluster, .. }: &RepairParts<'_>) -> RepairFilter {
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
-    let replicated = Version::at_ms(purging.state().limit_ms).hlc;
+    let replicated = Version::at_ms(cluster.purging.state().limit_ms).hlc;
     RepairFilter {
-        recent_from: before(members.config.anti_entropy.age_min),
+        recent_from: before(cluster.members.config.anti_entropy.age_min),
         recent_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,
-        tombstones_from: before(members.config.gc_grace).min(replicated),
+        tombstones_from: before(cluster.members.config.gc_grace).min(replicated),
     }
 }

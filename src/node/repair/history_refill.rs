@@ -55,13 +55,13 @@ pub(super) async fn run(task: RepairTask) {
 impl Refill {
     /// Returns the refill of the first shard that needs one.
     fn next(core: &mut RepairParts<'_>) -> Option<Refill> {
-        if !core.shards.shared.has_history() || core.members.placement.next.is_some() {
+        if !core.shards.shared.has_history() || core.cluster.members.placement.next.is_some() {
             return None;
         }
         let (at, store) =
             core.shards.open().find(|(_, store)| store.history.coverage().refill_before_ms().is_some())?;
         // A vote may have removed members, or the rows that they no longer replicate.
-        let has_voted = core.members.placement.number > 0;
+        let has_voted = core.cluster.members.placement.number > 0;
         let location = if has_voted { PastLocation::Unknown } else { store.history.coverage().suspension().current };
         let sources = match location {
             PastLocation::Unknown => Sources::of(core, at)?,
@@ -94,10 +94,10 @@ impl Refill {
         let is_unknown = location == PastLocation::Unknown;
         // The usual last page counts the source's own suspension as a loss, so a further one asks what it has received.
         let limits_reach = is_unknown || after == RECEIVED_POSITION;
-        let response = task.ask(move |members| {
-            let slices = members.shared_slices(if is_unknown { node } else { members.config.me });
+        let response = task.ask(move |cluster| {
+            let slices = cluster.members.shared_slices(if is_unknown { node } else { cluster.members.config.me });
             let request = Box::new(DisplacedRequest { shard, slices, after });
-            members.peers.ask(node, None, &Message::History(HistoryMessage::Request(request)))
+            cluster.peers.ask(node, None, &Message::History(HistoryMessage::Request(request)))
         });
         let PeerResponse::Displaced(page) = response.await else {
             return None;

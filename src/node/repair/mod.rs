@@ -36,12 +36,11 @@ use self::anti_entropy::Passes;
 use self::handoff::ShardHints;
 use super::core::{ClusterState, Core};
 use super::peer::link::state::PeerResponse;
-use super::peer::membership::Membership;
-use super::peer::purging::Purging;
 use super::shards::Shards;
 use super::shared::counters::{Counters, Metric, Snapshot};
 use super::shared::logging::Logger;
 use super::shared::task::{Calls, Oneshot, TaskOwner};
+use crate::node::peer::link::peers::Peers;
 use crate::rt::Rt;
 
 /// A request to a peer fails if it has no response within this time.
@@ -63,8 +62,7 @@ pub(crate) struct ReplicaRepair {
 pub(crate) struct RepairParts<'a> {
     pub repair: &'a mut ReplicaRepair,
     pub shards: &'a mut Shards,
-    pub members: &'a mut Membership,
-    pub purging: &'a Purging,
+    pub cluster: &'a mut ClusterState,
 }
 
 impl TaskOwner for ReplicaRepair {
@@ -82,8 +80,8 @@ struct RepairTask {
 
 impl RepairTask {
     /// Has the event loop send a request to a peer, and waits for the response.
-    async fn ask(&self, send: impl FnOnce(&mut Membership) -> Oneshot<PeerResponse> + 'static) -> PeerResponse {
-        let response = self.calls.call(|core| send(core.members)).await;
+    async fn ask(&self, send: impl FnOnce(&mut ClusterState) -> Oneshot<PeerResponse> + 'static) -> PeerResponse {
+        let response = self.calls.call(|core| send(core.cluster)).await;
         self.receive(response).await
     }
 
@@ -133,31 +131,31 @@ impl ReplicaRepair {
         }
         let problem = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().routine_problem(shards.rt.now()));
         cluster.purging.set_problem(problem, &mut shards.port);
-        cluster.purging.advance(&mut cluster.members, &mut shards.port);
+        cluster.purging.advance(&mut cluster.members, &mut cluster.peers, &mut shards.port);
     }
 
     /// Returns for each member whether this core's shards have dirty slices to send to it.
-    pub(crate) fn dirty_slice_targets(&self, members: &Membership) -> Vec<bool> {
-        let nodes = members.peers.member_table.nodes();
+    pub(crate) fn dirty_slice_targets(&self, peers: &Peers) -> Vec<bool> {
+        let nodes = peers.member_table.nodes();
         let has_dirty_slices = |node| self.hints.iter().any(|hints| hints.has_dirty_slices(node));
         nodes.map(has_dirty_slices).collect()
     }
 
     /// Adds the members of a new epoch as targets for hints, and notes which it declares lost.
-    pub(crate) fn add_hint_targets(&mut self, shards: &Shards, members: &Membership) {
+    pub(crate) fn add_hint_targets(&mut self, shards: &Shards, peers: &Peers) {
         for hints in &mut self.hints {
-            hints.add_targets(members.peers.member_table.names(), shards);
-            hints.note_lost_members(members);
+            hints.add_targets(peers.member_table.names(), shards);
+            hints.note_lost_members(peers);
         }
     }
 
     /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
     /// slices and restarts range repair and the refill of history.
-    pub(crate) fn on_placement_change(&mut self, members: &Membership) {
+    pub(crate) fn on_placement_change(&mut self, cluster: &ClusterState) {
         for hints in &mut self.hints {
-            hints.drop_obsolete_dirty_slices(members);
-            hints.drop_streamed_dirty_slices(members);
-            hints.mark_returned_members(members);
+            hints.drop_obsolete_dirty_slices(&cluster.members);
+            hints.drop_streamed_dirty_slices(cluster);
+            hints.mark_returned_members(cluster);
         }
         self.placement += 1;
     }

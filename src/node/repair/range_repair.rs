@@ -125,17 +125,17 @@ impl GapRepair {
     async fn fetch_page(&self, task: &RepairTask, source: Source) -> PeerResponse {
         let gap = self.gap.clone();
         let after = self.progress.after.clone();
-        let response = task.ask(move |members| {
+        let response = task.ask(move |cluster| {
             let scan = Scan {
                 shard: source.shard,
                 rows_max: Scan::SKIP_GAPS,
                 from: Some(&gap.smallest),
                 after: after.as_deref(),
                 to: Some(&gap.largest),
-                slices: Some(Box::new(members.shared_slices(source.node))),
+                slices: Some(Box::new(cluster.members.shared_slices(source.node))),
                 options: ScanOptions::default(),
             };
-            members.peers.ask(source.node, None, &Message::Scan(scan))
+            cluster.peers.ask(source.node, None, &Message::Scan(scan))
         });
         response.await
     }

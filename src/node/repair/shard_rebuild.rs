@@ -82,7 +82,7 @@ impl ClosedShard {
 
     /// Makes one attempt. Returns true if the shard is open again.
     async fn recover(&mut self, task: &RepairTask) -> bool {
-        if task.calls.call(|core| core.members.replication_factor()).await == 1 {
+        if task.calls.call(|core| core.cluster.members.replication_factor()).await == 1 {
             return false;
         }
         if self.is_lost() {
@@ -121,17 +121,17 @@ impl ClosedShard {
             return false;
         };
         for source in sources.list {
-            let response = task.ask(move |members| {
+            let response = task.ask(move |cluster| {
                 let scan = Scan {
                     shard: source.shard,
                     rows_max: Scan::CHECK_ONLY,
                     from: None,
                     after: None,
                     to: None,
-                    slices: Some(Box::new(members.shared_slices(source.node))),
+                    slices: Some(Box::new(cluster.members.shared_slices(source.node))),
                     options: ScanOptions::default(),
                 };
-                members.peers.ask(source.node, None, &Message::Scan(scan))
+                cluster.peers.ask(source.node, None, &Message::Scan(scan))
             });
             if !confirms_intact(&response.await) && !bugs::is_active(Bug::WipedWithoutIntactReplica) {
                 return false;

@@ -24,7 +24,7 @@ impl Sources {
     /// Returns the sources of the local shard with this index. Returns `None` if there are none, if one of them is not
     /// up, or if this node is not serving.
     pub(super) fn of(core: &RepairParts<'_>, shard_index: usize) -> Option<Sources> {
-        Sources::among(core, shard_index, |node| !core.members.shared_slices(node).is_empty())
+        Sources::among(core, shard_index, |node| !core.cluster.members.shared_slices(node).is_empty())
     }
 
     /// Like [`Sources::of`], with any choice of the other members.
@@ -33,18 +33,18 @@ impl Sources {
         shard_index: usize,
         is_source: impl Fn(NodeId) -> bool,
     ) -> Option<Sources> {
-        let RepairParts { repair, shards, members, .. } = core;
-        members.may_serve(false).ok()?;
+        let RepairParts { repair, shards, cluster, .. } = core;
+        cluster.members.may_serve(&cluster.peers, false).ok()?;
         let ours = shards.first() + shard_index as u16;
         let mut list = Vec::new();
-        for node in members.peers.member_table.nodes() {
-            if node == members.config.me || !is_source(node) {
+        for node in cluster.peers.member_table.nodes() {
+            if node == cluster.members.config.me || !is_source(node) {
                 continue;
             }
-            if members.peers.state(node) != PeerState::Up {
+            if cluster.peers.state(node) != PeerState::Up {
                 return None;
             }
-            let theirs = overlapping_shards(ours, shards.owners.shards(), members.peers.shards(node));
+            let theirs = overlapping_shards(ours, shards.owners.shards(), cluster.peers.shards(node));
             list.extend(theirs.map(|shard| Source { node, shard }));
         }
         (!list.is_empty()).then_some(Sources { list, placement: repair.placement })

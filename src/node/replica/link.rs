@@ -13,10 +13,10 @@ use super::requests::with_message;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
+use crate::node::core::ClusterState;
 use crate::node::core::outbox::{Handover, Outbox};
 use crate::node::messages::address::{PeerRequestId, ReplyTo};
 use crate::node::messages::mesh::{CoreRequest, InboundPeer, PromiseCheck, Reply};
-use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::rt::net::{Net, Token};
 use crate::wire::hello::Purpose;
@@ -31,7 +31,7 @@ use crate::wire::protocol::{Message, RefusalReason};
 pub(crate) struct LinkContext<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
-    pub members: &'a Membership,
+    pub cluster: &'a ClusterState,
     pub outbox: &'a mut Outbox,
     /// The epoch fence: requests that were routed by an older epoch are refused.
     pub min_epoch: u64,
@@ -319,7 +319,7 @@ impl InboundLink {
     #[cold]
     fn check_proofs(&mut self, context: &mut LinkContext<'_>, received: Option<Mac>) -> Result<(), LinkClosed> {
         let expects_proofs = self.is_link();
-        let secrets = context.members.peers.secrets_for(context.net.binding(self.token));
+        let secrets = context.cluster.peers.secrets_for(context.net.binding(self.token));
         let (proofs, secrets) = self.peer.proofs.as_mut().zip(secrets).ok_or_else(LinkClosed::unproven)?;
         proofs.received = received.or(proofs.received);
         self.is_authenticated = proofs.verify(&secrets);
@@ -362,12 +362,12 @@ impl InboundLink {
     }
 
     fn pong(&mut self, context: &LinkContext<'_>, id: u64) {
-        let members = context.members;
-        if let Some(generation) = members.rollback_guard.state.generation {
+        let cluster = context.cluster;
+        if let Some(generation) = cluster.members.rollback_guard.state.generation {
             self.reply(frame::UNSOLICITED_ID, &Message::Epoch(EpochMessage::Generation(generation)));
         }
         self.report_full_shards(context.shards);
-        self.reply(id, &members.pong(&self.peer.name));
+        self.reply(id, &cluster.members.pong(&cluster.peers, &self.peer.name));
         self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
     }
 
@@ -387,7 +387,7 @@ impl InboundLink {
             Message::Ping
             | Message::Watch(WatchMessage::StatusRequest | WatchMessage::TopRequest)
             | Message::Paxos(PaxosMessage::Cas { .. }) => {}
-            _ if context.members.awaits_moved_members() => return Err(RefusalReason::Closed),
+            _ if context.cluster.members.awaits_moved_members() => return Err(RefusalReason::Closed),
             _ if self.watermark.oldest < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
         }
@@ -409,7 +409,8 @@ impl InboundLink {
         if wants_values && self.peer.unsent.len() >= self.unsent_bytes_max {
             return Err(RefusalReason::Busy);
         }
-        self.peer_has_reported = self.peer_has_reported || context.members.may_answer_reads_from(&self.peer.name);
+        self.peer_has_reported = self.peer_has_reported
+            || context.cluster.members.may_answer_reads_from(&context.cluster.peers, &self.peer.name);
         if let Message::Ping = message {
             self.pong(context, id);
             return Ok(());

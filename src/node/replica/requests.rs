@@ -154,9 +154,11 @@ impl LinkContext<'_> {
                 Ok(())
             }
             PaxosMessage::Accept { ref rows } => self.write(writer.request_id, rows, PromiseCheck::Enforce),
-            PaxosMessage::AcceptIfNewest { row } => {
-                self.accept_if_newest(writer, row, peer_has_reported && peer_epoch == self.members.placement.number)
-            }
+            PaxosMessage::AcceptIfNewest { row } => self.accept_if_newest(
+                writer,
+                row,
+                peer_has_reported && peer_epoch == self.cluster.members.placement.number,
+            ),
             PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
             PaxosMessage::FencedRead { key, fence } => self.read(writer, key, false, PromiseCheck::Fence(fence)),
             PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
@@ -165,15 +167,17 @@ impl LinkContext<'_> {
             PaxosMessage::Prepare { key, ballot, only_adds_data } => {
                 Ok(self.shards.promise(key.into(), ballot, only_adds_data, reply_to)?)
             }
-            PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
+            PaxosMessage::Cas { .. } if !self.cluster.members.may_propose(&self.cluster.peers) => {
+                Err(RefusalReason::Closed)
+            }
             PaxosMessage::Cas { key, ref proposal } => {
                 let mut proposal = proposal.to_owned();
-                let least = majority(self.members.replication_factor());
+                let least = majority(self.cluster.members.replication_factor());
                 proposal.needed = proposal.needed.max(Needed::AtLeast(least));
                 let request = CasRequest {
                     key: key.into(),
                     proposal,
-                    forwarded_by: self.members.peers.member_table.find(writer.name),
+                    forwarded_by: self.cluster.peers.member_table.find(writer.name),
                 };
                 self.hand_over(writer.request_id, CoreRequest::Cas(Box::new(request)));
                 Ok(())
@@ -187,7 +191,7 @@ impl LinkContext<'_> {
     }
 
     fn is_bootstrapping(&self, hash: PlacementHash) -> bool {
-        self.members.is_incomplete(hash.slice(), self.members.config.me)
+        self.cluster.members.is_incomplete(&self.cluster.peers, hash.slice(), self.cluster.members.config.me)
     }
 
     /// Reads one page of a shard for a peer. The reply is sent later.
@@ -196,7 +200,9 @@ impl LinkContext<'_> {
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
         let skips_gaps = scan.rows_max == Scan::SKIP_GAPS;
         // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
-        if self.members.is_incomplete_in_any(slices) && !(skips_gaps && self.members.may_serve_gap_repair(slices)) {
+        if self.cluster.members.is_incomplete_in_any(slices)
+            && !(skips_gaps && self.cluster.members.may_serve_gap_repair(slices))
+        {
             return Err(RefusalReason::Partial);
         }
         let options = scan.options;
@@ -230,7 +236,7 @@ impl LinkContext<'_> {
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(request_id);
         match message {
-            HistoryMessage::Request(request) if self.members.is_incomplete_in_any(&request.slices) => {
+            HistoryMessage::Request(request) if self.cluster.members.is_incomplete_in_any(&request.slices) => {
                 Err(RefusalReason::Partial)
             }
             HistoryMessage::Request(request) => {
@@ -239,7 +245,7 @@ impl LinkContext<'_> {
                 Ok(())
             }
             HistoryMessage::Keep(page) => Ok(self.shards.keep_displaced(page, reply_to)?),
-            HistoryMessage::Grace(grace) if self.members.peers.member_table.is_joining() => {
+            HistoryMessage::Grace(grace) if self.cluster.peers.member_table.is_joining() => {
                 Ok(self.shards.adopt_grace(grace, reply_to)?)
             }
             HistoryMessage::Grace(_) | HistoryMessage::Page(_) | HistoryMessage::NotCovered { .. } => {
@@ -255,7 +261,7 @@ impl LinkContext<'_> {
         request: Box<FeedRequest>,
     ) -> Result<(), RefusalReason> {
         self.check_shard(request.shard)?;
-        if self.members.is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL)) {
+        if self.cluster.members.is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL)) {
             return Err(RefusalReason::Partial);
         }
         self.shards.read_changes(request, ReplyTo::Peer(request_id));
@@ -270,7 +276,7 @@ impl LinkContext<'_> {
         since: u64,
     ) -> Result<(), RefusalReason> {
         self.check_shard(compare.shard)?;
-        let config = &self.members.config.anti_entropy;
+        let config = &self.cluster.members.config.anti_entropy;
         let request = CompareRequest {
             shard: compare.shard,
             shard_filter: ShardFilter { shard_count: compare.of, shard: compare.part },

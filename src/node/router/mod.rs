@@ -11,8 +11,8 @@ use std::task::{Context, Poll};
 use super::admin::Admin;
 use super::coordinator::Coordinator;
 use super::coordinator::write::WriteRequest;
+use super::core::Core;
 use super::core::outbox::Handover;
-use super::core::{ClusterState, Core};
 use super::messages::address::{ReplyTo, RequestTag};
 use super::messages::mesh::{CoreRequest, Reply};
 use super::peer::link::peers::ReceivedResponse;
@@ -64,8 +64,8 @@ impl Router {
             CoreRequest::Sizes(slices) => admin.sizes.answer(core, reply_to, slices),
             CoreRequest::Snapshot => {
                 let mut snapshot = Box::new(core.shards.snapshot());
-                if let Some(members) = core.members() {
-                    members.peers.add_to(&mut snapshot);
+                if let Some(cluster) = core.cluster() {
+                    cluster.peers.add_to(&mut snapshot);
                     repair.add_to(&core.shards, &mut snapshot);
                     reconfig.add_to(&mut snapshot);
                 }
@@ -77,8 +77,8 @@ impl Router {
                 core.reply(reply_to, Reply::Done);
             }
             CoreRequest::Change(change) => {
-                if let Some(members) = core.members() {
-                    reconfig.request_change(&core.shards, members, reply_to, change.map(|change| *change));
+                if let Some(cluster) = core.cluster() {
+                    reconfig.request_change(&core.shards, cluster, reply_to, change.map(|change| *change));
                 }
             }
             CoreRequest::CheckEpoch(number) => reconfig.check_epoch(&core.shards, reply_to, number),
@@ -120,7 +120,7 @@ impl Router {
         let core = &mut self.core;
         let mut worked = false;
         while let Some(cluster) = &mut core.cluster
-            && let Some(ReceivedResponse { tag, node, response }) = cluster.members.peers.next_response()
+            && let Some(ReceivedResponse { tag, node, response }) = cluster.peers.next_response()
         {
             worked = true;
             match tag {
@@ -128,7 +128,7 @@ impl Router {
                 RequestTag::Admin(tag) => self.admin.on_peer_response(core, tag, node, response),
                 RequestTag::Watch(ticket) => self.watches.on_peer_response(core, ticket, response),
                 RequestTag::Repair(ticket) => self.repair.on_peer_response(&core.shards, ticket, node, &response),
-                RequestTag::Task(ticket) => cluster.members.peers.task_requests.finish(ticket, response),
+                RequestTag::Task(ticket) => cluster.peers.task_requests.finish(ticket, response),
                 RequestTag::PurgeReport(asked_at) => {
                     if let Some(controller) = &mut cluster.purging.controller {
                         controller.on_report(node, asked_at, &response);
@@ -146,7 +146,7 @@ impl Router {
         self.deliver_handovers();
         let Core { shards, cluster, outbox, .. } = &mut self.core;
         if let Some(cluster) = cluster {
-            work(&mut self.reconfig, CoreParts { net, shards, members: &mut cluster.members, outbox });
+            work(&mut self.reconfig, CoreParts { net, shards, cluster, outbox });
         }
         self.deliver_handovers();
     }
@@ -176,14 +176,14 @@ impl Router {
         match handover {
             Handover::Request(reply_to, request) => self.on_request(reply_to, request),
             Handover::Missed(write) => {
-                let members = self.core.members().expect("only a member has other replicas");
-                self.repair.store_hints(&self.core.shards, members, write.node, write.shard, &write.rows);
+                let cluster = self.core.cluster().expect("only a member has other replicas");
+                self.repair.store_hints(&self.core.shards, cluster, write.node, write.shard, &write.rows);
             }
             Handover::EpochAdopted => {
-                self.repair.add_hint_targets(&self.core.shards, self.core.members().expect("only a member has epochs"));
+                self.repair.add_hint_targets(&self.core.shards, self.core.peers().expect("only a member has epochs"));
             }
             Handover::PlacementChanged => {
-                self.repair.on_placement_change(self.core.members().expect("only a member has a placement"));
+                self.repair.on_placement_change(self.core.cluster().expect("only a member has a placement"));
                 self.watches.on_placement_change(&self.core);
             }
             Handover::HoldTransactions { until, aborts, ticket } => {
@@ -221,8 +221,7 @@ impl Router {
             } else if let Some(cluster) = &mut self.core.cluster
                 && let Some(call) = self.repair.calls.queue.pop()
             {
-                let ClusterState { members, purging, .. } = &mut **cluster;
-                call(&mut RepairParts { repair: &mut self.repair, shards: &mut self.core.shards, members, purging });
+                call(&mut RepairParts { repair: &mut self.repair, shards: &mut self.core.shards, cluster });
             }
             taken += 1;
             if self.core.now() >= deadline {
@@ -238,7 +237,7 @@ impl Router {
         let shards = &mut self.core.shards;
         shards.wall_ms = shards.rt.wall_ms();
         if let Some(cluster) = &mut self.core.cluster {
-            let peers = &mut cluster.members.peers;
+            let peers = &mut cluster.peers;
             peers.check_for_clock_step(now, shards.wall_ms);
             shards.skew_ms = peers.clocks.excessive_skew_ms();
             shards.shared.trust_clock(peers.clocks.is_confirmed());
@@ -266,8 +265,8 @@ impl Router {
             self.admin.wake_at(),
             self.watches.tick_at,
             self.core.shards.subscribers_due_at(),
-            self.core.members().map(|members| members.peers.wake_at()),
-            self.core.members().and(self.reconfig.wake_at()),
+            self.core.peers().map(|peers| peers.wake_at()),
+            self.core.cluster().and(self.reconfig.wake_at()),
         ];
         times.into_iter().flatten().min()
     }

@@ -28,7 +28,6 @@ use super::messages::address::{ReplyTo, RequestTag, WatchTicket};
 use super::messages::mesh::Reply;
 use super::peer::link::peers::NotSent;
 use super::peer::link::state::PeerResponse;
-use super::peer::membership::Membership;
 use super::shards::Shards;
 use super::shared::counters::Metric;
 use super::shared::failure::Failure;
@@ -41,6 +40,7 @@ use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
+use crate::node::core::ClusterState;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
 use crate::wire::protocol::watch::WatchMessage;
@@ -195,8 +195,8 @@ impl Watches {
 
     /// Tells this core's shards of the new placement, and makes its watches choose their sources again.
     pub(crate) fn on_placement_change(&mut self, core: &Core) {
-        if let Some(members) = core.members() {
-            core.shards.shared.placement.set(members.placement_id());
+        if let Some(cluster) = core.cluster() {
+            core.shards.shared.placement.set(cluster.members.placement_id(&cluster.peers));
         }
         self.reset_sources();
     }
@@ -356,7 +356,7 @@ impl Watches {
             // This node may not serve reads, so the watches will find no sources, and fail.
             self.reset_sources();
         }
-        for ticket in self.timed_out_requests(core.members(), now) {
+        for ticket in self.timed_out_requests(core.cluster(), now) {
             self.on_reply(core, WatchTicket(ticket), Reply::Changes(Err(Failure::Closed)));
         }
         let context = self.expiry_context(&core.shards);
@@ -377,12 +377,12 @@ impl Watches {
     }
 
     /// The tickets of the requests to members that are down or have timed out.
-    fn timed_out_requests(&self, members: Option<&Membership>, now: Instant) -> Vec<u64> {
+    fn timed_out_requests(&self, cluster: Option<&ClusterState>, now: Instant) -> Vec<u64> {
         let lost = |cursor: &SourceCursor| {
-            let members = members?;
+            let cluster = cluster?;
             let (node, (ticket, since)) = cursor.source.node.zip(cursor.in_flight)?;
-            let is_late = now.since(since) > FEED_WAIT + members.config.timeout;
-            (is_late || members.peers.state(node) == PeerState::Down).then_some(ticket)
+            let is_late = now.since(since) > FEED_WAIT + cluster.members.config.timeout;
+            (is_late || cluster.peers.state(node) == PeerState::Down).then_some(ticket)
         };
         self.all.values().flat_map(|watch| &watch.state.cursors).filter_map(lost).collect()
     }
@@ -391,8 +391,11 @@ impl Watches {
 impl Watch {
     /// Returns the failure that ends the watch, if its keys may be written where this node does not see it.
     fn quorum_failure(&self, core: &Core) -> Option<Failure> {
-        let members = core.members().filter(|_| self.needs_quorum)?;
-        members.watch_failure(self.state.keys.placement(core.shards.partitioner()).map(|hash| hash.slice()))
+        let cluster = core.cluster().filter(|_| self.needs_quorum)?;
+        cluster.members.watch_failure(
+            &cluster.peers,
+            self.state.keys.placement(core.shards.partitioner()).map(|hash| hash.slice()),
+        )
     }
 
     fn choose_sources(&mut self, core: &mut Core) {
@@ -411,15 +414,15 @@ impl Watch {
 
     fn wait_for(&mut self, core: &Core, node: NodeId) {
         self.is_paused = true;
-        let members = core.members().expect("only a member has peers");
-        self.state.wait_for(members.peers.member_table.name(node));
+        let cluster = core.cluster().expect("only a member has peers");
+        self.state.wait_for(cluster.peers.member_table.name(node));
     }
 
     fn on_changes(&mut self, core: &mut Core, at: usize, response: FeedResponse, context: ExpiryContext) {
-        let Some(members) = core.members() else {
+        let Some(cluster) = core.cluster() else {
             return self.state.on_changes(at, response, context);
         };
-        let me = members.config.me;
+        let me = cluster.members.config.me;
         let node_of = |cursor: &SourceCursor| cursor.source.node.unwrap_or(me);
         let cursor = &mut self.state.cursors[at];
         let node = node_of(cursor);
@@ -428,11 +431,11 @@ impl Watch {
             self.chooser.on_answer(node);
         }
         let refuses_writes = response.durable.as_ref().is_some_and(|durable| durable.refuses_writes);
-        cursor.is_full = refuses_writes && members.replication_factor() > 1;
+        cursor.is_full = refuses_writes && cluster.members.replication_factor() > 1;
         let full: Vec<NodeId> = self.state.cursors.iter().filter(|cursor| cursor.is_full).map(node_of).collect();
         let spans_slices = self.state.keys.placement(core.shards.partitioner()).is_none();
-        let down = members.member_missing_for_quorum().filter(|_| spans_slices);
-        let name = full.first().copied().or(down).map(|node| members.peers.member_table.name(node).to_owned());
+        let down = cluster.members.member_missing_for_quorum(&cluster.peers).filter(|_| spans_slices);
+        let name = full.first().copied().or(down).map(|node| cluster.peers.member_table.name(node).to_owned());
         if self.chooser.leaves_full(core, &self.state.keys, node, full.contains(&node)) {
             return self.state.close();
         }
@@ -474,5 +477,5 @@ impl Watch {
 }
 
 fn may_serve_reads(core: &Core) -> bool {
-    core.members().is_none_or(|members| members.may_serve(false).is_ok())
+    core.cluster().is_none_or(|cluster| cluster.members.may_serve(&cluster.peers, false).is_ok())
 }

@@ -16,9 +16,10 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::scan_plan::NodeSlices;
 use crate::cluster::{PeerState, REPLICAS_MAX};
-use crate::node::core::Core;
 use crate::node::core::sources::planner::SourcePlanner;
 use crate::node::core::sources::{ScanSource, sources_of_plan, standalone_sources};
+use crate::node::core::{ClusterState, Core};
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::failure::Failure;
@@ -59,30 +60,30 @@ impl SourceChooser {
     ) -> Result<Choice, Failure> {
         let local_shards = core.shards.owners.shards();
         let only = keys.placement(core.shards.partitioner());
-        let Some(members) = core.cluster.as_ref().map(|cluster| &cluster.members) else {
+        let Some(cluster) = core.cluster.as_deref() else {
             let all = Choice::Read(source_ids(keys, Vec::new()), standalone_sources(local_shards, only));
             return self.excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
         };
         let now = core.shards.rt.now();
         let ignores_token = bugs::is_active(Bug::TokenUsedWithOtherReplica);
-        let mut named = named.filter(|_| !ignores_token).and_then(|ids| plan_of_token(members, keys, only, ids));
-        if let Some(down) = named.iter().flatten().find(|part| members.peers.state(part.node) == PeerState::Down)
+        let mut named = named.filter(|_| !ignores_token).and_then(|ids| plan_of_token(cluster, keys, only, ids));
+        if let Some(down) = named.iter().flatten().find(|part| cluster.peers.state(part.node) == PeerState::Down)
             && self.waits_for(down.node, now)
         {
             return Ok(Choice::Wait(down.node));
         }
-        named.take_if(|plan| !plan.iter().all(|part| self.may_stay_with(members, part, now)));
-        let mut plan = named.or_else(|| self.new_plan(members, &mut core.planner, only));
+        named.take_if(|plan| !plan.iter().all(|part| self.may_stay_with(cluster, part, now)));
+        let mut plan = named.or_else(|| self.new_plan(cluster, &mut core.planner, only));
         if plan.is_none() && !self.avoided.is_empty() {
             self.avoided.clear();
-            plan = self.new_plan(members, &mut core.planner, only);
+            plan = self.new_plan(cluster, &mut core.planner, only);
         }
         let mut plan = plan.ok_or(Failure::Unavailable { alive: 0, needed: 1 })?;
         self.down_since.retain(|node, _| plan.iter().any(|part| part.node == *node));
-        let ids = ids_of_plan(members, keys, &plan);
+        let ids = ids_of_plan(&cluster.peers, keys, &plan);
         // The positions in a token must have the same order on every node.
-        plan.sort_by_key(|part| members.peers.member_table.name(part.node));
-        Ok(Choice::Read(ids, sources_of_plan(members, local_shards, &plan, only)))
+        plan.sort_by_key(|part| cluster.peers.member_table.name(part.node));
+        Ok(Choice::Read(ids, sources_of_plan(cluster, local_shards, &plan, only)))
     }
 
     /// Handles a failed request. `can_resume` is false if the state must be sent anyway. Returns the member if the
@@ -110,7 +111,7 @@ impl SourceChooser {
     /// Notes whether a member refuses writes. Returns true if the watch must choose its sources again, because that has
     /// lasted for `failover` and other replicas can take over.
     pub(super) fn leaves_full(&mut self, core: &mut Core, keys: &WatchedKeys, node: NodeId, is_full: bool) -> bool {
-        let Some(members) = core.cluster.as_ref().map(|cluster| &cluster.members).filter(|_| is_full) else {
+        let Some(cluster) = core.cluster.as_deref().filter(|_| is_full) else {
             self.full_since.remove(&node);
             return false;
         };
@@ -119,7 +120,7 @@ impl SourceChooser {
             return false;
         }
         self.avoided.push(node);
-        let has_others = self.new_plan(members, &mut core.planner, keys.placement(core.shards.partitioner())).is_some();
+        let has_others = self.new_plan(cluster, &mut core.planner, keys.placement(core.shards.partitioner())).is_some();
         if !has_others {
             self.avoided.pop();
         }
@@ -142,9 +143,10 @@ impl SourceChooser {
             && self.excluded.iter().all(|source| source.0.unwrap_or(me) != node)
     }
 
-    fn may_stay_with(&self, members: &Membership, part: &NodeSlices, now: Instant) -> bool {
-        let latencies = &members.peers.latencies;
-        let (state, missing) = members.peers.scan_candidate(part.node, members.bootstrap.incomplete_slices(), now);
+    fn may_stay_with(&self, cluster: &ClusterState, part: &NodeSlices, now: Instant) -> bool {
+        let latencies = &cluster.peers.latencies;
+        let (state, missing) =
+            cluster.peers.scan_candidate(part.node, cluster.members.bootstrap.incomplete_slices(), now);
         // A delay that is too small to be reported to the operator is not worth a whole state.
         let is_slow =
             latencies.is_persistently_slow(part.node) && latencies.reports()[part.node.index()].slow.is_some();
@@ -152,27 +154,27 @@ impl SourceChooser {
         let is_good_enough =
             if self.failover.is_zero() { state == PeerState::Up && is_near } else { state != PeerState::Down };
         let is_complete = !missing.is_some_and(|missing| missing.intersects(&part.slices));
-        is_good_enough && is_complete && self.is_usable(members, part.node)
+        is_good_enough && is_complete && self.is_usable(&cluster.members, part.node)
     }
 
     /// Chooses the nearest replicas. `only` is set if it places all watched keys.
     fn new_plan(
         &self,
-        members: &Membership,
+        cluster: &ClusterState,
         planner: &mut SourcePlanner,
         only: Option<PlacementHash>,
     ) -> Option<Vec<NodeSlices>> {
         let Some(slice) = only.map(|hash| hash.slice()) else {
-            let plan = planner.plan_watch(members, |node| self.is_usable(members, node)).ok()?;
-            return Some(in_order_of_choice(members, plan.to_vec()));
+            let plan = planner.plan_watch(cluster, |node| self.is_usable(&cluster.members, node)).ok()?;
+            return Some(in_order_of_choice(&cluster.members, plan.to_vec()));
         };
         let mut replicas = [NO_TARGET; REPLICAS_MAX];
-        let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
+        let (count, is_local_bootstrapping) = cluster.members.read_targets(&cluster.peers, slice, &mut replicas);
         let replicas = replicas[..count].iter().filter(|replica| {
             replica.state != PeerState::Down
-                && self.is_usable(members, replica.node)
-                && !(is_local_bootstrapping && replica.node == members.config.me)
-                && members.placement.ring.is_replica(slice, replica.node)
+                && self.is_usable(&cluster.members, replica.node)
+                && !(is_local_bootstrapping && replica.node == cluster.members.config.me)
+                && cluster.members.placement.ring.is_replica(slice, replica.node)
         });
         let node = replicas.min_by_key(|replica| replica.state != PeerState::Up)?.node;
         Some(vec![NodeSlices { node, slices: [slice].into_iter().collect() }])
@@ -203,16 +205,16 @@ fn in_order_of_choice(members: &Membership, mut plan: Vec<NodeSlices>) -> Vec<No
 
 /// Returns the plan that a token names, unless its members no longer replicate the same slices.
 fn plan_of_token(
-    members: &Membership,
+    cluster: &ClusterState,
     keys: &WatchedKeys,
     only: Option<PlacementHash>,
     ids: &SourceIds,
 ) -> Option<Vec<NodeSlices>> {
-    let placement = &members.placement;
+    let placement = &cluster.members.placement;
     let mut unread = only.map_or(Slices::ALL, |hash| [hash.slice()].into_iter().collect());
     let mut plan = Vec::new();
     for id in &ids.members {
-        let node = members.peers.member_table.nodes().find(|node| member_id(members, *node) == *id)?;
+        let node = cluster.peers.member_table.nodes().find(|node| member_id(&cluster.peers, *node) == *id)?;
         let slices: Slices = unread.iter().filter(|slice| placement.ring.is_replica(*slice, node)).collect();
         if slices.is_empty() || placement.lost.contains(&node) {
             return None;
@@ -220,15 +222,15 @@ fn plan_of_token(
         unread.subtract(&slices);
         plan.push(NodeSlices { node, slices });
     }
-    (unread.is_empty() && ids_of_plan(members, keys, &plan) == *ids).then_some(plan)
+    (unread.is_empty() && ids_of_plan(&cluster.peers, keys, &plan) == *ids).then_some(plan)
 }
 
-fn member_id(members: &Membership, node: NodeId) -> u32 {
-    KeyHash::of(members.peers.member_table.name(node).as_bytes()).fingerprint() as u32
+fn member_id(peers: &Peers, node: NodeId) -> u32 {
+    KeyHash::of(peers.member_table.name(node).as_bytes()).fingerprint() as u32
 }
 
-fn ids_of_plan(members: &Membership, keys: &WatchedKeys, plan: &[NodeSlices]) -> SourceIds {
-    source_ids(keys, plan.iter().map(|part| (member_id(members, part.node), &part.slices)).collect())
+fn ids_of_plan(peers: &Peers, keys: &WatchedKeys, plan: &[NodeSlices]) -> SourceIds {
+    source_ids(keys, plan.iter().map(|part| (member_id(peers, part.node), &part.slices)).collect())
 }
 
 /// `parts` has the id of each member that is read, with its slices.

@@ -13,11 +13,11 @@ use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
-use crate::node::core::Core;
+use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::{AdminTag, ReplyTo, RequestTag};
 use crate::node::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, SizeMessage, broadcast};
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::wire::protocol::Message;
@@ -79,7 +79,7 @@ impl SizeLimits {
         if shards.rt.core() == 0 {
             self.totals.on_core_sizes(0, changes);
             if let Some(cluster) = &mut core.cluster {
-                self.ask_members(&mut cluster.members);
+                self.ask_members(cluster);
             }
             self.publish(shards);
         } else if !changes.is_empty() {
@@ -87,14 +87,14 @@ impl SizeLimits {
         }
     }
 
-    fn ask_members(&mut self, members: &mut Membership) {
-        self.totals.set_sources(choose_sources(members));
+    fn ask_members(&mut self, cluster: &mut ClusterState) {
+        self.totals.set_sources(choose_sources(cluster));
         let tag = RequestTag::Admin(AdminTag::Sizes { generation: self.totals.generation });
         for (node, slices) in self.totals.remote_sources().clone() {
             let request = Message::Watch(WatchMessage::SizesRequest(Box::new(slices)));
-            if !can_report(members, node) {
+            if !can_report(&cluster.peers, node) {
                 self.totals.on_unreachable(node);
-            } else if !self.awaited.contains(&node) && members.peers.send(node, None, tag, &request).is_ok() {
+            } else if !self.awaited.contains(&node) && cluster.peers.send(node, None, tag, &request).is_ok() {
                 self.awaited.insert(node);
             }
         }
@@ -137,19 +137,21 @@ impl SizeLimits {
     }
 }
 
-fn can_report(members: &Membership, node: NodeId) -> bool {
-    members.peers.state(node) != PeerState::Down
+fn can_report(peers: &Peers, node: NodeId) -> bool {
+    peers.state(node) != PeerState::Down
 }
 
 /// Chooses a replica for each slice. It prefers one that answers, then one that has all rows, and then this node.
-fn choose_sources(members: &Membership) -> Sources {
-    let me = members.config.me;
+fn choose_sources(cluster: &ClusterState) -> Sources {
+    let me = cluster.members.config.me;
     let answers: Vec<bool> =
-        members.peers.member_table.nodes().map(|node| node == me || can_report(members, node)).collect();
+        cluster.peers.member_table.nodes().map(|node| node == me || can_report(&cluster.peers, node)).collect();
     let mut remote = BTreeMap::new();
     for slice in Slice::all() {
-        let rank = |node: &NodeId| (!answers[node.index()], members.is_incomplete(slice, *node), *node != me);
-        if let Some(node) = members.placement.ring.replicas(slice).iter().copied().min_by_key(rank) {
+        let rank = |node: &NodeId| {
+            (!answers[node.index()], cluster.members.is_incomplete(&cluster.peers, slice, *node), *node != me)
+        };
+        if let Some(node) = cluster.members.placement.ring.replicas(slice).iter().copied().min_by_key(rank) {
             remote.entry(node).or_insert(Slices::NONE).insert(slice);
         }
     }

@@ -59,7 +59,7 @@ impl TopQueries {
             core.shards.send_request(other, AdminTicket::Top(ticket).into(), CoreRequest::Top);
         }
         if of_cluster && let Some(cluster) = &mut core.cluster {
-            let peers = &mut cluster.members.peers;
+            let peers = &mut cluster.peers;
             let message = Message::Watch(WatchMessage::TopRequest);
             for &node in std::rc::Rc::clone(&peers.member_table.others).iter() {
                 let name = peers.member_table.name(node).to_owned();

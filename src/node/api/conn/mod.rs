@@ -447,7 +447,7 @@ impl Conn {
         }
         let binding = context.net.binding(self.responder.token);
         let accepted = match &context.core.cluster {
-            Some(cluster) => cluster.members.accept_handshake(fields, binding).map_err(ApiError::from),
+            Some(cluster) => cluster.members.accept_handshake(&cluster.peers, fields, binding).map_err(ApiError::from),
             None => Err(ApiError::UnknownPath),
         };
         match accepted {

@@ -16,7 +16,6 @@ use crate::node::core::Core;
 use crate::node::messages::address::ReplyTo;
 use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::messages::status::{StatusPurpose, not_ready_reasons};
-use crate::node::peer::membership::Membership;
 
 /// Like [`super::start`]. Most of these operations send one request, whose outcome is their response.
 pub(super) fn start(context: &mut Context<'_>, call: Call, op: NodeOp) -> Result<Option<State>, ApiError> {
@@ -58,7 +57,7 @@ pub(super) fn start(context: &mut Context<'_>, call: Call, op: NodeOp) -> Result
             return Ok(Some(State::running(Operation::Backup(backup))));
         }
         NodeOp::Ready => {
-            let view = core.members().map(Membership::view);
+            let view = core.cluster().map(|cluster| cluster.members.view(&cluster.peers));
             let reasons = not_ready_reasons(view.as_ref(), context.stopping);
             return Ok(respond(context, call.is_first, |out| encoder.ready(out, call.options, &reasons)));
         }

@@ -133,7 +133,7 @@ impl PastRead {
 
 /// Lists the replicas that a thorough scan has done without, if there are any.
 fn list_skipped(context: &Context<'_>, readers: &Readers) -> Option<String> {
-    let members = &context.core.cluster.as_ref()?.members.peers.member_table;
+    let members = &context.core.cluster.as_ref()?.peers.member_table;
     let mut list = String::new();
     for (node, reason) in readers.skipped() {
         if !list.is_empty() {

@@ -40,13 +40,13 @@ impl Cas {
     pub(super) fn find_next_hop(&mut self, core: &mut Core, cas: &CasRequest, from: usize) -> NextHop {
         let sender = cas.forwarded_by;
         // Only this node can close a promise that its own replica has abandoned.
-        let Some(members) = core.members().filter(|members| sender != Some(members.config.me)) else {
+        let Some(cluster) = core.cluster().filter(|cluster| sender != Some(cluster.members.config.me)) else {
             return NextHop::Local;
         };
         let now = core.now();
-        let peers = &members.peers;
-        let me = members.config.me;
-        let nodes = members.placement.replicas(core.shards.partitioner().hash(&cas.key).slice());
+        let peers = &cluster.peers;
+        let me = cluster.members.config.me;
+        let nodes = cluster.members.placement.replicas(core.shards.partitioner().hash(&cas.key).slice());
         let order = ReplicaOrder::of(nodes);
         if let Some(sender) = sender {
             // A successor that forwards a request to this node no longer regards itself as the proposer.

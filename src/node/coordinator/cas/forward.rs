@@ -96,7 +96,7 @@ impl Cas {
             NextHop::Remote(proposer) => self.send(core, request, proposer),
             NextHop::Refuse => self.fail(&request, Failure::Busy),
             NextHop::AwaitMember(node) => {
-                core.cluster.as_mut()?.members.peers.probe(node);
+                core.cluster.as_mut()?.peers.probe(node);
                 self.hold(core, RoutedCas { awaited: Some(node), ..request })
             }
             NextHop::AwaitRound => {
@@ -132,7 +132,7 @@ impl Cas {
         let now = core.now();
         if now.since(*request.held_at.get_or_insert(now)) >= core.replicas().timeout() {
             let failure = match request.awaited {
-                Some(node) => Failure::MemberSilent(self.records.intern(core.members()?.peers.member_table.name(node))),
+                Some(node) => Failure::MemberSilent(self.records.intern(core.peers()?.member_table.name(node))),
                 None => Failure::Contended,
             };
             return self.fail(&request, failure);
@@ -149,7 +149,7 @@ impl Cas {
     /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
     pub(in crate::node::coordinator) fn check_proposer(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let forwarded = self.forwarded.get(ticket)?;
-        if core.replicas().members?.peers.state(forwarded.proposer.node) == PeerState::Up {
+        if core.replicas().cluster?.peers.state(forwarded.proposer.node) == PeerState::Up {
             schedule_check(core, ticket);
             return None;
         }
@@ -220,7 +220,7 @@ impl Cas {
                 return self.forward_past(core, request, proposer);
             }
             PeerResponse::Lost if !is_write => {
-                let name = core.replicas().members?.peers.member_table.name(proposer.node);
+                let name = core.replicas().cluster?.peers.member_table.name(proposer.node);
                 Reply::Written(Err(Failure::Unanswered(self.records.intern(name))))
             }
             // The proposer may have applied the write, and another one would apply it again.

@@ -24,21 +24,22 @@ impl ReachableRecords {
         id: TransactionId,
         is_overdue: bool,
     ) -> Result<(), Failure> {
-        let Some(members) = core.replicas().members else {
+        let Some(cluster) = core.replicas().cluster else {
             return Ok(());
         };
         let hash = core.shards.partitioner().hash(&record_key(id.record));
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = core.replicas().targets(hash, &mut targets);
-        let majority = Required::majority(members.replication_factor());
-        let quorum = members.placement.quorum_through(members.config.me, hash.slice(), targets, majority);
+        let majority = Required::majority(cluster.members.replication_factor());
+        let quorum =
+            cluster.members.placement.quorum_through(cluster.members.config.me, hash.slice(), targets, majority);
         let is_alive =
             |target: &Target| target.state == PeerState::Up || target.state != PeerState::Down && !is_overdue;
         let progress = quorum.map(|quorum| quorum.progress(mask_of(targets, is_alive)));
         if progress.is_none_or(|(alive, needed)| alive >= needed) {
             return Ok(());
         }
-        let mut names: Vec<&str> = targets.iter().map(|target| members.peers.member_table.name(target.node)).collect();
+        let mut names: Vec<&str> = targets.iter().map(|target| cluster.peers.member_table.name(target.node)).collect();
         names.sort_unstable();
         Err(Failure::RecordUnreachable(self.intern(&names.join(", "))))
     }

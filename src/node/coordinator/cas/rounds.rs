@@ -71,7 +71,7 @@ impl Round {
 
     /// True if this node has been absent since the round began, so that another replica may have taken the key over.
     fn has_outlasted_absence(&self, core: &Core) -> bool {
-        let absence = core.members().and_then(|members| members.peers.own_absence(core.now()));
+        let absence = core.cluster().and_then(|cluster| cluster.peers.own_absence(core.now()));
         absence.is_some_and(|at| self.began < at) && core.replicas().has_others()
     }
 

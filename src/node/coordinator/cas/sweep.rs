@@ -59,7 +59,7 @@ impl Coordinator {
     pub(crate) fn sweep_promises(&mut self, core: &mut Core) {
         while let Some(cluster) = &core.cluster
             && !core.shards.rt.stop().is_raised()
-            && cluster.members.may_propose()
+            && cluster.members.may_propose(&cluster.peers)
         {
             self.cas.sweep.check(&core.shards, &cluster.members);
             let Some(request) = self.cas.sweep.next_request(&core.shards, &cluster.members) else {

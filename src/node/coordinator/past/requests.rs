@@ -73,18 +73,17 @@ pub(super) fn request_rows(
         }
         return Ok(vec![(NodeId(0), request_local_row(&mut core.shards, range, hash))]);
     };
-    let members = &mut cluster.members;
-    let plan = plan_slice_scan(members, hash.slice(), readers.needed, |node| excluded.contains(&node));
+    let plan = plan_slice_scan(cluster, hash.slice(), readers.needed, |node| excluded.contains(&node));
     let mut plan = plan.map_err(|gap| Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 })?;
-    readers.widen(&mut plan, members, Some(hash.slice()), |node| excluded.contains(&node));
-    let deadline = core.shards.rt.now() + members.config.timeout;
+    readers.widen(&mut plan, cluster, Some(hash.slice()), |node| excluded.contains(&node));
+    let deadline = core.shards.rt.now() + cluster.members.config.timeout;
     let mut responses = Vec::new();
     for node in plan.iter().map(|part| part.node) {
-        if node == members.config.me {
+        if node == cluster.members.config.me {
             responses.push((node, request_local_row(&mut core.shards, range, hash)));
         } else {
-            let request = page_request(hash.shard(members.peers.shards(node)), range, 1);
-            let response = members.peers.ask(node, Some(hash), &request);
+            let request = page_request(hash.shard(cluster.peers.shards(node)), range, 1);
+            let response = cluster.peers.ask(node, Some(hash), &request);
             responses.push((node, Response::Peer { response, rt: core.shards.rt.clone(), deadline }));
         }
     }

@@ -6,8 +6,7 @@ use crate::base::history::windows::Windows;
 use crate::base::limits::{CLOCK_SPREAD_MS, HISTORY_START_DELAY_MAX};
 use crate::base::time::{Instant, millis};
 use crate::node::coordinator::Coordinator;
-use crate::node::core::Core;
-use crate::node::peer::membership::Membership;
+use crate::node::core::{ClusterState, Core};
 use crate::node::shards::Shards;
 use crate::store::Store;
 use crate::store::history::coverage::Coverage;
@@ -38,11 +37,11 @@ impl Upkeep {
 }
 
 impl Facts {
-    fn of(members: &Membership) -> Facts {
+    fn of(cluster: &ClusterState) -> Facts {
         Facts {
-            is_clock_doubtful: !members.peers.clocks.is_confirmed(),
-            is_bootstrapping: members.bootstrap.incomplete_slices().is_some(),
-            is_joining: members.peers.member_table.is_joining(),
+            is_clock_doubtful: !cluster.peers.clocks.is_confirmed(),
+            is_bootstrapping: cluster.members.bootstrap.incomplete_slices().is_some(),
+            is_joining: cluster.peers.member_table.is_joining(),
         }
     }
 
@@ -85,7 +84,7 @@ impl Coordinator {
 
     #[inline(never)]
     fn maintain_history(&mut self, core: &Core, now: Instant) {
-        let facts = core.cluster.as_ref().map(|cluster| Facts::of(&cluster.members)).unwrap_or_default();
+        let facts = core.cluster.as_ref().map(|cluster| Facts::of(cluster)).unwrap_or_default();
         let upkeep = &mut self.past.upkeep;
         if facts == upkeep.facts && upkeep.due > Some(now) {
             return;

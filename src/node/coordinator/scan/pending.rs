@@ -162,7 +162,7 @@ impl PendingScan {
             let reply_to = CoordinatorTicket::ScanPage { scan: self.ticket, source: id }.into();
             return core.shards.scan(source.shard, range, rows_max, reply_to);
         };
-        let peers = &mut cluster.members.peers;
+        let peers = &mut cluster.peers;
         if peers.shards(node) != source.shards {
             // The member was resharded while the client did not read, so its shard numbers now mean other keys.
             return self.replan(core);
@@ -215,7 +215,7 @@ impl PendingScan {
         let added = match (response, &mut core.cluster) {
             (PeerResponse::Page(page), _) => self.add(source, page),
             (PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial), Some(cluster)) => {
-                cluster.members.peers.avoid_in_scans(node);
+                cluster.peers.avoid_in_scans(node);
                 Err(self.replicas.unavailable_failure(&cluster.members))
             }
             (PeerResponse::NotCovered { since_ms }, _) => Err(Failure::NoHistory { since_ms }),
@@ -262,7 +262,7 @@ impl PendingScan {
             (Ok(()), _) => {}
             (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {
                 let me = cluster.members.config.me;
-                cluster.members.peers.avoid_in_scans(me);
+                cluster.peers.avoid_in_scans(me);
                 self.replace_replica(core, me, why);
             }
             (Err(why @ Failure::NoHistory { .. }), Some(cluster)) => {

@@ -22,9 +22,9 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::readers::Readers;
-use crate::node::core::Core;
 use crate::node::core::sources::planner::{SourcePlanner, plan_slice_scan};
 use crate::node::core::sources::sources_of_plan;
+use crate::node::core::{ClusterState, Core};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::failure::Failure;
 
@@ -94,12 +94,12 @@ impl ScanReplicas {
     /// hangs answers probes, and is replaced when a read would be hedged at the latest.
     pub(super) fn find_replaceable(&self, core: &mut Core) -> Option<NodeId> {
         let now = core.now();
-        let members = &mut core.cluster.as_mut()?.members;
-        let time_left_min = members.config.timeout - members.config.hedge_delay_max();
+        let cluster = core.cluster.as_mut()?;
+        let time_left_min = cluster.members.config.timeout - cluster.members.config.hedge_delay_max();
         let mut late = BTreeSet::new();
         for &PageRequest { node, deadline, .. } in &self.outstanding {
-            members.peers.probe(node);
-            if members.peers.is_silent(now, node) || deadline.since(now) <= time_left_min {
+            cluster.peers.probe(node);
+            if cluster.peers.is_silent(now, node) || deadline.since(now) <= time_left_min {
                 late.insert(node);
             }
         }
@@ -140,14 +140,9 @@ impl ScanReplicas {
     pub(super) fn choose(&self, core: &mut Core, is_excluded: impl Fn(NodeId) -> bool) -> Result<ScanSources, Failure> {
         let local_shards = core.shards.owners.shards();
         match &core.cluster {
-            Some(cluster) => choose_sources(
-                &cluster.members,
-                &mut core.planner,
-                local_shards,
-                &self.readers,
-                self.group,
-                is_excluded,
-            ),
+            Some(cluster) => {
+                choose_sources(cluster, &mut core.planner, local_shards, &self.readers, self.group, is_excluded)
+            }
             None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
     }
@@ -215,20 +210,19 @@ impl ScanReplicas {
         let Some(remainder) = merge.abandon_node((node != me).then_some(node)) else {
             return Ok(());
         };
-        let members = &cluster.members;
         let after = remainder.after.as_deref();
         self.mark_failed(node, remainder.after.clone());
         let excluded_slices = |node| {
             let is_outside_zone =
-                self.readers.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
+                self.readers.needed == Required::LocalQuorum && !cluster.members.placement.is_local(0, node, me);
             if is_outside_zone || self.has_failed(node, after) {
                 Slices::ALL
             } else {
                 merge.slices_read_from((node != me).then_some(node))
             }
         };
-        let plan = core.planner.plan_replacements(members, &remainder.slices, excluded_slices).map_err(|_| failure)?;
-        let sources = sources_of_plan(members, core.shards.owners.shards(), &plan, self.group);
+        let plan = core.planner.plan_replacements(cluster, &remainder.slices, excluded_slices).map_err(|_| failure)?;
+        let sources = sources_of_plan(cluster, core.shards.owners.shards(), &plan, self.group);
         merge.add_sources(sources, after);
         Ok(())
     }
@@ -246,7 +240,7 @@ fn replicas_per_key(members: &Membership, needed: Required, group: Option<Placem
 }
 
 fn choose_sources(
-    members: &Membership,
+    cluster: &ClusterState,
     planner: &mut SourcePlanner,
     local_shards: u16,
     readers: &Readers,
@@ -256,23 +250,26 @@ fn choose_sources(
     let needed = readers.needed;
     let slice = group.map(PlacementHash::slice);
     let plan = match slice {
-        Some(slice) => plan_slice_scan(members, slice, needed, &is_excluded),
-        None => planner.plan_scan(members, needed, &is_excluded),
+        Some(slice) => plan_slice_scan(cluster, slice, needed, &is_excluded),
+        None => planner.plan_scan(cluster, needed, &is_excluded),
     };
     let mut plan = plan.map_err(|gap| {
-        let is_in_zone = |slice| members.placement.has_local_replica(slice, members.config.me);
+        let is_in_zone = |slice| cluster.members.placement.has_local_replica(slice, cluster.members.config.me);
         let are_in_zone = || slice.map_or_else(|| Slice::all().all(is_in_zone), is_in_zone);
         if needed == Required::LocalQuorum && !are_in_zone() {
-            members.missing_local_replica()
+            cluster.members.missing_local_replica()
         } else {
             Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 }
         }
     })?;
-    readers.widen(&mut plan, members, slice, is_excluded);
-    let per_key =
-        if readers.is_thorough() { members.replication_factor() } else { replicas_per_key(members, needed, group) };
+    readers.widen(&mut plan, cluster, slice, is_excluded);
+    let per_key = if readers.is_thorough() {
+        cluster.members.replication_factor()
+    } else {
+        replicas_per_key(&cluster.members, needed, group)
+    };
     Ok(ScanSources {
-        sources: sources_of_plan(members, local_shards, &plan, group),
-        replicas_per_key: per_key + u16::from(members.placement.next.is_some()),
+        sources: sources_of_plan(cluster, local_shards, &plan, group),
+        replicas_per_key: per_key + u16::from(cluster.members.placement.next.is_some()),
     })
 }

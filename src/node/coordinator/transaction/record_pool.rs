@@ -84,7 +84,7 @@ impl RecordPool {
 fn choose_number(core: &Core, replicas: ReplicaSet, prefers_local: bool) -> u64 {
     let is_on_this_core = |hash: PlacementHash| core.shards.owns(hash.shard(core.shards.owners.shards()));
     let is_proposed_here = |hash: PlacementHash| {
-        let members = core.replicas().members;
+        let members = core.members();
         members.is_none_or(|members| members.placement.replicas(hash.slice()).first() == Some(&members.config.me))
     };
     let mut rng = fastrand::Rng::with_seed(core.shards.rt.entropy());

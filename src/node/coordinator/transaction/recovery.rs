@@ -92,7 +92,7 @@ impl Transactions {
     }
 
     fn finish_idle_records(&mut self, core: &Core, mut records: LocalRecords) {
-        if let Some(members) = core.replicas().members {
+        if let Some(members) = core.members() {
             // A former replica keeps its rows after a restore or a change of `-peers`, and no release reaches it.
             let partitioner = core.shards.partitioner();
             records.retain(|(key, _)| members.placement.is_replica(partitioner.hash(key).slice(), members.config.me));

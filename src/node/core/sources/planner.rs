@@ -9,6 +9,7 @@ use crate::cluster::PeerState;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
 use crate::cluster::scan_plan::{NoScanPlan, NodeSlices, ScanPlanner, readers_of_slice};
+use crate::node::core::ClusterState;
 use crate::node::peer::membership::Membership;
 
 /// Plans the scans and watches of one core, and caches the plans until the placement changes.
@@ -26,18 +27,18 @@ impl SourcePlanner {
     /// `is_excluded` returns true are not used.
     pub(crate) fn plan_scan(
         &mut self,
-        members: &Membership,
+        cluster: &ClusterState,
         required: Required,
         is_excluded: impl Fn(NodeId) -> bool,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let placement = &members.placement;
-        let me = members.config.me;
+        let placement = &cluster.members.placement;
+        let me = cluster.members.config.me;
         let rings = std::iter::once(&placement.ring).chain(&placement.next);
         let mut all = Vec::<NodeSlices>::new();
-        for (configuration, (planner, ring)) in self.planners(members).iter_mut().zip(rings).enumerate() {
+        for (configuration, (planner, ring)) in self.planners(&cluster.members).iter_mut().zip(rings).enumerate() {
             let is_usable = |node| !(configuration == 0 && placement.lost.contains(&node) || is_excluded(node));
-            let candidates = candidates(members, is_usable);
-            planner.set_distances(members.peers.latencies.distances());
+            let candidates = candidates(cluster, is_usable);
+            planner.set_distances(cluster.peers.latencies.distances());
             let plan = match required {
                 Required::Global(acks) => planner.plan(acks.scaled(ring.replication_factor()).into(), candidates),
                 Required::LocalQuorum => planner.plan_local(
@@ -60,28 +61,28 @@ impl SourcePlanner {
     /// `excluded_slices` returns the slices that a member must not be given.
     pub(crate) fn plan_replacements(
         &mut self,
-        members: &Membership,
+        cluster: &ClusterState,
         slices: &Slices,
         excluded_slices: impl Fn(NodeId) -> Slices,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let replicas = candidates(members, |_| true).zip(0..).map(|((state, missing), at)| {
+        let replicas = candidates(cluster, |_| true).zip(0..).map(|((state, missing), at)| {
             let mut excluded = excluded_slices(NodeId(at));
             excluded.union(missing.unwrap_or(&Slices::NONE));
             (state, excluded)
         });
         let replicas: Vec<_> = replicas.collect();
-        self.planners(members)[0].plan_replacements(slices, &replicas)
+        self.planners(&cluster.members)[0].plan_replacements(slices, &replicas)
     }
 
     /// Plans a watch: chooses one usable replica of the current configuration for each slice.
     pub(crate) fn plan_watch(
         &mut self,
-        members: &Membership,
+        cluster: &ClusterState,
         is_usable: impl Fn(NodeId) -> bool + Clone,
     ) -> Result<&[NodeSlices], NoScanPlan> {
-        let planner = &mut self.planners(members)[0];
-        planner.set_distances(members.peers.latencies.distances());
-        planner.plan(1, candidates(members, is_usable))
+        let planner = &mut self.planners(&cluster.members)[0];
+        planner.set_distances(cluster.peers.latencies.distances());
+        planner.plan(1, candidates(cluster, is_usable))
     }
 
     /// Returns the planners for the current placement, which are new if that has changed.
@@ -98,15 +99,15 @@ impl SourcePlanner {
 
 /// Like [`SourcePlanner::plan_scan`], for a single slice. Only its replicas need to be up, and nothing is cached.
 pub(crate) fn plan_slice_scan(
-    members: &Membership,
+    cluster: &ClusterState,
     slice: Slice,
     required: Required,
     is_excluded: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-    let placement = &members.placement;
-    let me = members.config.me;
-    let now = members.peers.rt.now();
-    let missing_locally = members.bootstrap.incomplete_slices();
+    let placement = &cluster.members.placement;
+    let me = cluster.members.config.me;
+    let now = cluster.peers.rt.now();
+    let missing_locally = cluster.members.bootstrap.incomplete_slices();
     let mut plan = Vec::<NodeSlices>::new();
     for (configuration, ring) in std::iter::once(&placement.ring).chain(&placement.next).enumerate() {
         let needed = match required {
@@ -114,12 +115,12 @@ pub(crate) fn plan_slice_scan(
             Required::LocalQuorum => placement.local_majority(configuration, slice, me),
         };
         let candidates = ring.replicas(slice).iter().filter_map(|&node| {
-            let (state, missing) = members.peers.scan_candidate(node, missing_locally, now);
+            let (state, missing) = cluster.peers.scan_candidate(node, missing_locally, now);
             let is_unusable = is_excluded(node)
                 || missing.is_some_and(|missing| missing.contains(slice))
                 || configuration == 0 && placement.lost.contains(&node)
                 || required == Required::LocalQuorum && !placement.is_local(configuration, node, me);
-            (!is_unusable).then(|| (node, state, members.peers.latencies.distance_of(node)))
+            (!is_unusable).then(|| (node, state, cluster.peers.latencies.distance_of(node)))
         });
         for node in readers_of_slice(slice, needed.into(), me, candidates)? {
             if plan.iter().all(|known| known.node != node) {
@@ -134,13 +135,13 @@ pub(crate) fn plan_slice_scan(
 /// Returns the state and the missing slices of each node, in the order of [`NodeId`]. A node that is not usable counts
 /// as `Down`.
 fn candidates(
-    members: &Membership,
+    cluster: &ClusterState,
     is_usable: impl Fn(NodeId) -> bool + Clone,
 ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone {
-    let missing_locally = members.bootstrap.incomplete_slices();
-    let now = members.peers.rt.now();
-    members.peers.member_table.nodes().map(move |node| {
-        let (state, missing) = members.peers.scan_candidate(node, missing_locally, now);
+    let missing_locally = cluster.members.bootstrap.incomplete_slices();
+    let now = cluster.peers.rt.now();
+    cluster.peers.member_table.nodes().map(move |node| {
+        let (state, missing) = cluster.peers.scan_candidate(node, missing_locally, now);
         (if is_usable(node) { state } else { PeerState::Down }, missing)
     })
 }

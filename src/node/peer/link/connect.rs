@@ -8,7 +8,6 @@
 //! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
 
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::WRONG_IDENTITY_STATUS;
@@ -68,7 +67,7 @@ impl Peers {
 
     /// Changes the partitioner of a node that waits to join, and thus has no links.
     pub(crate) fn set_partitioner(&mut self, partitioner: Partitioner) {
-        let identity = Rc::make_mut(&mut self.identity);
+        let identity = &mut self.identity;
         identity.partitioner = partitioner;
         identity.fields = key_groups::topology_text(partitioner, self.config.topology.fields());
     }

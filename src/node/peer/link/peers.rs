@@ -85,7 +85,7 @@ pub(crate) struct Peers {
     /// The names of nodes that appear to be in another epoch. The membership change code drains this list and exchanges
     /// epochs with them.
     pub epoch_mismatch: Vec<String>,
-    pub(in crate::node::peer) identity: Rc<LocalIdentity>,
+    pub(in crate::node::peer) identity: LocalIdentity,
     /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
     /// replica.
     pub(in crate::node::peer) peers: Vec<Peer>,
@@ -148,7 +148,7 @@ pub(crate) enum NotSent {
 }
 
 impl Peers {
-    pub(crate) fn new(rt: &Rt, config: &Rc<ClusterSettings>, identity: &Rc<LocalIdentity>, logger: Logger) -> Peers {
+    pub(crate) fn new(rt: &Rt, config: &Rc<ClusterSettings>, identity: LocalIdentity, logger: Logger) -> Peers {
         let now = rt.now();
         let members = config.topology.members().len();
         Peers {
@@ -160,7 +160,6 @@ impl Peers {
             peers: (0..members).map(|at| Peer::new(at, now)).collect(),
             config: Rc::clone(config),
             secrets: config.secrets.as_ref().map(Latest::get),
-            identity: Rc::clone(identity),
             by_token: Map::default(),
             requests: Slab::new(),
             task_requests: Requests::new(),
@@ -176,6 +175,7 @@ impl Peers {
             responses: Vec::new(),
             events: VecDeque::new(),
             pinged_at: now,
+            identity,
             logger,
         }
     }

@@ -13,6 +13,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::quorum::{ChosenQuorums, Required, RequiredAcks, TWO_REPLICAS_ADVICE, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, majority};
+use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::failure::Failure;
 
@@ -26,43 +27,43 @@ pub(super) struct Unavailable {
 
 impl Membership {
     /// True if more than half of the keys lack a quorum.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        2 * self.unavailable().slices.len() > Slices::ALL.len()
+    pub(crate) fn is_cut_off(&self, peers: &Peers) -> bool {
+        2 * self.unavailable(peers).slices.len() > Slices::ALL.len()
     }
 
     /// Returns the failure of a watch that cannot expect to see the writes of its keys. That holds for a watch of
     /// `only` one slice if it lacks a quorum, and for any other if this node is cut off.
-    pub(crate) fn watch_failure(&self, only: Option<Slice>) -> Option<Failure> {
+    pub(crate) fn watch_failure(&self, peers: &Peers, only: Option<Slice>) -> Option<Failure> {
         let slice = match only {
-            None if self.is_cut_off() => self.unavailable().slices.iter().next()?,
+            None if self.is_cut_off(peers) => self.unavailable(peers).slices.iter().next()?,
             only => only?,
         };
-        let (alive, needed) = self.shortfall(slice, &self.unavailable().down)?;
+        let (alive, needed) = self.shortfall(peers, slice, &self.unavailable(peers).down)?;
         Some(Failure::Unavailable { alive, needed })
     }
 
     /// Returns a member that is down, and that some key lacks for a quorum.
-    pub(crate) fn member_missing_for_quorum(&self) -> Option<NodeId> {
-        let unavailable = self.unavailable();
+    pub(crate) fn member_missing_for_quorum(&self, peers: &Peers) -> Option<NodeId> {
+        let unavailable = self.unavailable(peers);
         unavailable.down.first()?;
         let replicas = self.placement.replicas(unavailable.slices.iter().next()?);
         replicas.iter().copied().find(|node| unavailable.down.contains(node))
     }
 
-    fn unavailable(&self) -> Ref<'_, Unavailable> {
-        let down = || self.peers.others().filter(|node| self.peers.state(*node) == PeerState::Down);
+    fn unavailable(&self, peers: &Peers) -> Ref<'_, Unavailable> {
+        let down = || peers.others().filter(|node| peers.state(*node) == PeerState::Down);
         if !down().eq(self.unavailable.borrow().down.iter().copied()) {
             let down: Vec<NodeId> = down().collect();
-            let slices = Slice::all().filter(|slice| self.shortfall(*slice, &down).is_some()).collect();
+            let slices = Slice::all().filter(|slice| self.shortfall(peers, *slice, &down).is_some()).collect();
             self.unavailable.replace(Unavailable { down, slices });
         }
         self.unavailable.borrow()
     }
 
     /// Returns how many replicas of the slice are left without `down`, and how many are needed, if they are too few.
-    fn shortfall(&self, slice: Slice, down: &[NodeId]) -> Option<(u16, u16)> {
+    fn shortfall(&self, peers: &Peers, slice: Slice, down: &[NodeId]) -> Option<(u16, u16)> {
         let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let count = self.targets(slice, &mut targets);
+        let count = self.targets(peers, slice, &mut targets);
         let targets = &targets[..count];
         let quorum = self.placement.quorum_through(self.config.me, slice, targets, self.required_for_service())?;
         let reached = mask_of(targets, |target| !down.contains(&target.node));
@@ -81,12 +82,12 @@ impl Membership {
     }
 
     /// Returns advice for the start of a member whose layout suits the default of a majority badly.
-    pub(super) fn layout_advice(&self) -> Option<&'static str> {
+    pub(super) fn layout_advice(&self, peers: &Peers) -> Option<&'static str> {
         let ChosenQuorums { write, read } = self.config.chosen_quorums;
         if self.default_level != ConsistencyLevel::Default || write.is_some() && read.is_some() {
             return None;
         }
-        let list = &self.peers.member_table.epoch.list;
+        let list = &peers.member_table.epoch.list;
         let zones: BTreeSet<&str> = list.seats.iter().map(|member| member.zone.as_str()).collect();
         match list.replication_factor() {
             1 => None,

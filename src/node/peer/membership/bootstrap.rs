@@ -21,54 +21,55 @@ use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::PendingRows;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::wire::protocol::Message;
 
 impl Membership {
     /// Handles a member's report of whether it has dirty slices to send to this node.
-    pub(super) fn on_pending_report(&mut self, node: NodeId, has_pending: bool) {
+    pub(super) fn on_pending_report(&mut self, peers: &Peers, node: NodeId, has_pending: bool) {
         let was_incomplete = self.bootstrap.incomplete_slices().is_some();
         if self.bootstrap.on_report(node, has_pending) {
-            self.on_bootstrap_change(node, was_incomplete);
+            self.on_bootstrap_change(peers, node, was_incomplete);
         }
     }
 
     /// Handles a member's report that it has accepted this node's data directory as a replacement for another.
-    pub(super) fn on_accepted_as_replacement(&mut self, node: NodeId) {
+    pub(super) fn on_accepted_as_replacement(&mut self, peers: &Peers, node: NodeId) {
         let was_incomplete = self.bootstrap.incomplete_slices().is_some();
         if self.bootstrap.on_replaced() {
-            self.on_bootstrap_change(node, was_incomplete);
+            self.on_bootstrap_change(peers, node, was_incomplete);
         }
     }
 
     /// Reacts to a report that has changed the bootstrap state: schedules a write of `MEMBERS`, logs the start or end
     /// of bootstrapping, and updates the serving state. `was_incomplete` says whether the local replica was incomplete
     /// before the report.
-    fn on_bootstrap_change(&mut self, node: NodeId, was_incomplete: bool) {
+    fn on_bootstrap_change(&mut self, peers: &Peers, node: NodeId, was_incomplete: bool) {
         self.members_file_changed = true;
         let is_incomplete = self.bootstrap.incomplete_slices().is_some();
-        let name = self.peers.member_table.name(node);
+        let name = peers.member_table.name(node);
         match (was_incomplete, is_incomplete) {
-            (false, true) => self.peers.log_lines(&[LogLine::Info(format!(
+            (false, true) => peers.log_lines(&[LogLine::Info(format!(
                 "{name} is sending data that this node lacks; until all of it has arrived, other replicas answer reads"
             ))]),
             (true, false) => {
                 let line = "all missing data has arrived; this node answers reads by itself";
-                self.peers.log_lines(&[LogLine::Info(line.to_owned())]);
+                peers.log_lines(&[LogLine::Info(line.to_owned())]);
             }
             _ => {}
         }
-        self.update_serving_state();
+        self.update_serving_state(peers);
     }
 
     /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
     #[inline]
-    pub(crate) fn is_incomplete(&self, slice: Slice, node: NodeId) -> bool {
+    pub(crate) fn is_incomplete(&self, peers: &Peers, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {
             return self.bootstrap.is_incomplete(slice) || self.is_completeness_unknown();
         }
-        let missing_slices = &self.peers.peers[node.index()].missing_slices;
+        let missing_slices = &peers.peers[node.index()].missing_slices;
         missing_slices.as_ref().is_some_and(|missing_slices| missing_slices.contains(slice))
     }
 
@@ -81,12 +82,12 @@ impl Membership {
 
     /// Fills `out` with the replicas for a read, in the order in which they are asked. Other members with an
     /// incomplete replica count as `Down`. Returns their number, and whether the local replica is incomplete.
-    pub(crate) fn read_targets(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> (usize, bool) {
-        let count = self.targets(slice, out);
-        self.peers.latencies.sort(&mut out[..count]);
+    pub(crate) fn read_targets(&self, peers: &Peers, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> (usize, bool) {
+        let count = self.targets(peers, slice, out);
+        peers.latencies.sort(&mut out[..count]);
         let mut is_local_incomplete = false;
         for target in &mut out[..count] {
-            if self.is_incomplete(slice, target.node) {
+            if self.is_incomplete(peers, slice, target.node) {
                 if target.node == self.config.me {
                     is_local_incomplete = true;
                 } else {
@@ -110,8 +111,8 @@ impl Membership {
 
     /// Builds the response to a ping from the member called `name`. It reads the wall clock anew, because this
     /// iteration of the event loop may have begun before the ping was sent.
-    pub(crate) fn pong(&self, name: &str) -> Message<'static> {
-        let sender = self.peers.member_table.find(name);
+    pub(crate) fn pong(&self, peers: &Peers, name: &str) -> Message<'static> {
+        let sender = peers.member_table.find(name);
         let missing = self.bootstrap.incomplete_slices();
         // A member purges no tombstone while another reports pending rows.
         let is_unsettled = self.placement.number == 0 && self.views[0].relies_on_tombstones;
@@ -125,8 +126,8 @@ impl Membership {
 
     /// True if this node may answer reads from the member called `name`. It may once that member has reported whether
     /// it has rows to send to this node.
-    pub(crate) fn may_answer_reads_from(&self, name: &str) -> bool {
-        let sender = self.peers.member_table.find(name);
+    pub(crate) fn may_answer_reads_from(&self, peers: &Peers, name: &str) -> bool {
+        let sender = peers.member_table.find(name);
         sender.is_none_or(|node| self.bootstrap.pending_rows(node) != PendingRows::Unheard)
     }
 

@@ -7,6 +7,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::http::fields;
 use crate::node::messages::mesh::InboundPeer;
 use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::Handshake;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;
@@ -21,6 +22,7 @@ impl Membership {
     /// and the state that this core needs, which includes the handshake response.
     pub(crate) fn accept_handshake(
         &self,
+        peers: &Peers,
         request_fields: &[u8],
         binding: Option<Binding>,
     ) -> Result<(usize, InboundPeer), HandshakeRejection> {
@@ -29,29 +31,29 @@ impl Membership {
             request.map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
         // This check comes first, because a refusal of its identity or its topology could stop an old node serving.
         theirs.check_version().map_err(|why| self.reject_handshake(theirs.from, why))?;
-        let identity = &*self.peers.identity;
+        let identity = &peers.identity;
         let core = if purpose == Purpose::Rpc { 0 } else { theirs.core % identity.cores };
-        let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
+        let mut mine = peers.hello(theirs.from, core, self.rt.entropy());
         mine.purged_ms = self.rollback_guard.tombstones.purged_ms;
         if purpose == Purpose::Rpc {
             mine.topology = theirs.topology;
-            mine.partitioner = self.partitioner_for(theirs.partitioner);
+            mine.partitioner = self.partitioner_for(peers, theirs.partitioner);
             hello::check_compatible(&mine, &theirs)
                 .map_err(|mismatch| self.reject_handshake(theirs.from, mismatch.to_string()))?;
         } else {
-            self.check_link_allowed(&mine, &theirs)?;
+            self.check_link_allowed(peers, &mine, &theirs)?;
             // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
             // node from serving.
             let guard = &self.rollback_guard;
-            if guard.is_behind(&self.peers, theirs.seen_generation)
-                || guard.may_lack_purged_tombstones(&self.peers, theirs.purged_ms)
+            if guard.is_behind(peers, theirs.seen_generation)
+                || guard.may_lack_purged_tombstones(peers, theirs.purged_ms)
             {
                 let why = "it may run on an old copy of its data directory";
                 return Err(HandshakeRejection::TryLater(why.to_owned()));
             }
         }
         let context = HandshakeContext::of(&theirs, &mine);
-        let secrets = self.peers.secrets_for(binding);
+        let secrets = peers.secrets_for(binding);
         let proofs = secrets.map(|secrets| Box::new(LinkProofs::new(proof::Role::Answerer, context, &secrets)));
         let response = HelloResponse {
             hello: mine,
@@ -73,16 +75,21 @@ impl Membership {
 
     /// Returns the partitioner to report to the sender of an RPC. A node that waits to join without a group separator
     /// reports the sender's, because it adopts that once the sender is authenticated.
-    fn partitioner_for(&self, theirs: Partitioner) -> Partitioner {
-        let own = self.peers.partitioner();
-        if self.peers.member_table.role == Role::Waiting && !own.has_groups() { theirs } else { own }
+    fn partitioner_for(&self, peers: &Peers, theirs: Partitioner) -> Partitioner {
+        let own = peers.partitioner();
+        if peers.member_table.role == Role::Waiting && !own.has_groups() { theirs } else { own }
     }
 
     /// Checks whether the connecting node may open a link.
-    fn check_link_allowed(&self, mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), HandshakeRejection> {
+    fn check_link_allowed(
+        &self,
+        peers: &Peers,
+        mine: &Hello<'_>,
+        theirs: &Hello<'_>,
+    ) -> Result<(), HandshakeRejection> {
         let epoch = theirs.epoch;
-        let member_table = &self.peers.member_table;
-        let identity_check = self.known_members.validate(&self.peers, theirs.from, theirs.node, epoch);
+        let member_table = &peers.member_table;
+        let identity_check = self.known_members.validate(peers, theirs.from, theirs.node, epoch);
         let settings_check = hello::check_compatible(mine, theirs);
         if let Err(mismatch) = &settings_check
             && !matches!(mismatch.field, Field::Topology(_))
@@ -124,25 +131,25 @@ impl Membership {
 
     /// Opens an outbound link after its handshake, unless the peer has the wrong identity or shows that this node's
     /// data directory was rolled back.
-    pub(super) fn on_handshake(&mut self, net: &mut Net, handshake: &Handshake) {
+    pub(super) fn on_handshake(&mut self, peers: &mut Peers, net: &mut Net, handshake: &Handshake) {
         let link_id = handshake.link_id;
         let node = handshake.link_id.node;
-        let name = self.peers.member_table.name(node).to_owned();
+        let name = peers.member_table.name(node).to_owned();
         let node_uuid = handshake.node_uuid;
         let epoch = handshake.epoch;
-        if let Err(why) = self.known_members.validate(&self.peers, &name, node_uuid, epoch) {
-            return self.peers.on_mismatch(net, link_id, &why);
+        if let Err(why) = self.known_members.validate(peers, &name, node_uuid, epoch) {
+            return peers.on_mismatch(net, link_id, &why);
         }
         self.known_members.meet(&name, node_uuid);
-        if self.rollback_guard.check_handshake(&self.peers, &name, handshake) {
-            self.stop_serving_if_rolled_back();
+        if self.rollback_guard.check_handshake(peers, &name, handshake) {
+            self.stop_serving_if_rolled_back(peers);
             let why = "this node may run on an old copy of its directory";
-            return self.peers.drop_link(net, link_id, why);
+            return peers.drop_link(net, link_id, why);
         }
         if handshake.is_replacement {
-            self.on_accepted_as_replacement(node);
+            self.on_accepted_as_replacement(peers, node);
         }
-        self.peers.open(net, handshake);
-        self.update_serving_state();
+        peers.open(net, handshake);
+        self.update_serving_state(peers);
     }
 }

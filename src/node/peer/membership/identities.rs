@@ -189,7 +189,7 @@ impl KnownMembers {
 
 impl Membership {
     /// On core 0, sends the identities of newly met members to the other cores, and writes `MEMBERS` if it has changed.
-    pub(crate) fn publish_identities(&mut self, port: &mut Port<Msg>) {
+    pub(crate) fn publish_identities(&mut self, peers: &Peers, port: &mut Port<Msg>) {
         let newly_met = std::mem::take(&mut self.known_members.newly_met);
         if self.rt.core() != 0 {
             return;
@@ -201,7 +201,7 @@ impl Membership {
         for (name, node) in newly_met {
             broadcast(&self.rt, port, || MsgKind::MemberIdentity(name.clone(), node));
         }
-        let written = self.write_members_file_if_due();
+        let written = self.write_members_file_if_due(peers);
         let has_ended = written.is_err() || self.members_file.is_idle() && self.members_file.is_unscheduled();
         self.serving.is_stored_as_awaiting &= self.bootstrap.awaits_all() || !has_ended;
         if let Err(why) = written {

@@ -1,8 +1,7 @@
-//! One core's view of the cluster membership: the replica placement, the links, and the files that record the other
-//! members.
+//! One core's view of the cluster membership: the replica placement, and the files that record the other members.
 //!
-//! Every core of a member has its own [`Membership`], and they differ only in their links. A node without a cluster has
-//! none.
+//! Every core of a member has its own [`Membership`]. A node without a cluster has none. The links stand beside it, in
+//! [`Peers`], and are lent to the methods that need them.
 
 mod availability;
 mod bootstrap;
@@ -32,7 +31,6 @@ use self::member_table::Role;
 use self::members_file::{ConfirmedList, MembersFile};
 use self::serving_state::ServingGate;
 use super::config::ClusterSettings;
-use super::link::accept::LocalIdentity;
 use super::link::peers::Peers;
 use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
@@ -55,7 +53,7 @@ use crate::node::shared::logging::Logger;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 
-/// Everything that one core knows about the cluster.
+/// What one core knows about who the members are, what they store, and whether this node may serve.
 pub(crate) struct Membership {
     pub(super) rt: Rt,
     pub(super) logger: Logger,
@@ -72,8 +70,6 @@ pub(crate) struct Membership {
     unavailable: RefCell<Unavailable>,
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
-    /// The outbound links.
-    pub peers: Peers,
     pub known_members: KnownMembers,
     /// The backup from which this node's data directory was restored, if any.
     pub origin: Option<Origin>,
@@ -100,28 +96,20 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn new(
-        rt: &Rt,
-        (config, default_level): (&Rc<ClusterSettings>, ConsistencyLevel),
-        identity: LocalIdentity,
-        dir: &Path,
-        logger: Logger,
-    ) -> Membership {
-        let identity = Rc::new(identity);
-        let peers = Peers::new(rt, config, &identity, logger.clone());
+    pub(crate) fn new(peers: &Peers, default_level: ConsistencyLevel, dir: &Path, logger: Logger) -> Membership {
+        let config = &peers.config;
         Membership {
-            rt: rt.clone(),
+            rt: peers.rt.clone(),
             placement: Rc::new(peers.member_table.placement()),
             default_level,
             quorums: (1, 1),
             zone_coverage: ZoneCoverage::Present,
             unavailable: RefCell::default(),
             shared: Vec::new(),
-            peers,
             logger,
             config: Rc::clone(config),
             users: Vec::new(),
-            views: vec![ClusterView::default(); usize::from(identity.cores)],
+            views: vec![ClusterView::default(); usize::from(peers.identity.cores)],
             known_members: KnownMembers::default(),
             origin: None,
             bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
@@ -139,34 +127,39 @@ impl Membership {
 
     /// Restores the state that an earlier process recorded in `MEMBERS` and `EPOCH`, and applies `-reform`. Returns
     /// what `EPOCH` must contain from now on.
-    pub(crate) fn restore(&mut self, members_file: MembersFile, mut epoch_file: EpochFile) -> EpochFile {
+    pub(crate) fn restore(
+        &mut self,
+        peers: &mut Peers,
+        members_file: MembersFile,
+        mut epoch_file: EpochFile,
+    ) -> EpochFile {
         let reforms = self.config.reconfig.reforms;
         if bugs::is_active(Bug::FlagsWin) {
             epoch_file.epoch = None;
         }
         let discarded = epoch_file.epoch.take_if(|_| reforms && !epoch_file.is_reformed);
-        self.restore_members(members_file, epoch_file.epoch.is_some() || discarded.is_some());
+        self.restore_members(peers, members_file, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
-            self.reform();
+            self.reform(peers);
             self.list_change.has_new_replica_sets = true;
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;
         let epoch =
             Rc::new(epoch_file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(epoch_file.salt, |_| None)));
-        epoch_file.former.iter().for_each(|name| self.peers.member_table.register(name));
-        self.set_epoch(&epoch, self.role_in(&epoch, epoch_file.is_rolled_back));
-        self.peers.oldest_epoch = epoch.number;
-        self.switch_placement();
-        self.peers.log_lines(&self.startup_messages(discarded.as_ref()));
+        epoch_file.former.iter().for_each(|name| peers.member_table.register(name));
+        self.set_epoch(peers, &epoch, self.role_in(peers, &epoch, epoch_file.is_rolled_back));
+        peers.oldest_epoch = epoch.number;
+        self.switch_placement(peers);
+        peers.log_lines(&self.startup_messages(peers, discarded.as_ref()));
         epoch_file
     }
 
     /// Returns the startup log messages about which member list is in effect. `discarded` is the epoch that `-reform`
     /// has discarded, if any.
-    fn startup_messages(&self, discarded: Option<&Epoch>) -> Vec<LogLine> {
+    fn startup_messages(&self, peers: &Peers, discarded: Option<&Epoch>) -> Vec<LogLine> {
         let config = &self.config;
-        let epoch = &self.peers.member_table.epoch;
+        let epoch = &peers.member_table.epoch;
         let decided = epoch.list.topology().ok().filter(|list| *list != config.topology && epoch.number > 0);
         let decided = decided
             .map(|list| LogLine::Info(format!("epoch {} counts, not the flags: {}", epoch.number, list.fields())));
@@ -182,37 +175,43 @@ impl Membership {
         };
         let is_voted_and_stable = epoch.number > 0 && epoch.next.is_none();
         let advice = epoch.list.topology().ok().filter(|_| is_voted_and_stable).and_then(|list| list.balance_advice());
-        let advice = advice.into_iter().chain(self.layout_advice().map(str::to_owned));
+        let advice = advice.into_iter().chain(self.layout_advice(peers).map(str::to_owned));
         decided.into_iter().chain(advice.map(LogLine::Info)).chain(reform.map(LogLine::Warn)).collect()
     }
 
     /// Returns a number that differs for each epoch, and for each member list in the settings.
-    pub(crate) fn placement_id(&self) -> u64 {
-        self.peers.member_table.epoch.era.wrapping_add(self.placement.number)
+    pub(crate) fn placement_id(&self, peers: &Peers) -> u64 {
+        peers.member_table.epoch.era.wrapping_add(self.placement.number)
     }
 
     /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
     /// that this core has detected in another way counts too.
-    pub(crate) fn role_in(&self, epoch: &Epoch, is_rolled_back: bool) -> Role {
-        Role::of(&self.config, epoch, self.peers.node_uuid(), is_rolled_back || self.rollback_guard.is_rolled_back())
+    pub(crate) fn role_in(&self, peers: &Peers, epoch: &Epoch, is_rolled_back: bool) -> Role {
+        Role::of(&self.config, epoch, peers.node_uuid(), is_rolled_back || self.rollback_guard.is_rolled_back())
     }
 
     /// Adopts a new epoch while the node runs, and resets the links to new and lost members. Returns the members that
     /// are new to this core.
-    pub(crate) fn on_epoch_change(&mut self, net: &mut Net, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
-        let joiners = self.set_epoch(epoch, role);
-        self.peers.reset_links(net, &joiners);
+    pub(crate) fn on_epoch_change(
+        &mut self,
+        peers: &mut Peers,
+        net: &mut Net,
+        epoch: &Rc<Epoch>,
+        role: Role,
+    ) -> Vec<NodeId> {
+        let joiners = self.set_epoch(peers, epoch, role);
+        peers.reset_links(net, &joiners);
         self.members_file_changed = true;
-        self.update_serving_state();
+        self.update_serving_state(peers);
         joiners
     }
 
     /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
     /// new to this core.
-    fn set_epoch(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
-        let known_nodes = self.peers.peers.len();
-        let joiners = self.peers.set_epoch(epoch, role);
-        let member_table = &self.peers.member_table;
+    fn set_epoch(&mut self, peers: &mut Peers, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
+        let known_nodes = peers.peers.len();
+        let joiners = peers.set_epoch(epoch, role);
+        let member_table = &peers.member_table;
         // A member that joined through an epoch got its rows by streaming. If either node is such a member, this node
         // does not wait for dirty slices from the other.
         let has_joined = member_table.own_member().is_some_and(|own| own.since > 0);
@@ -225,47 +224,48 @@ impl Membership {
         self.serving.is_list_confirmed |= epoch.number > 0;
         self.serving.routes_as_member &= role == Role::Member;
         self.serving.drain_step = None;
-        self.update_serving_state();
+        self.update_serving_state(peers);
         joiners
     }
 
     /// Handles readiness of an outbound link's socket, and the events that result. `buffer` is the core's read buffer.
     pub(crate) fn on_link_ready(
         &mut self,
+        peers: &mut Peers,
         net: &mut Net,
         token: Token,
         buffer: &mut [u8],
         readable: bool,
         writable: bool,
     ) {
-        self.peers.on_ready(net, token, buffer, readable, writable);
-        while let Some(event) = self.peers.events.pop_front() {
+        peers.on_ready(net, token, buffer, readable, writable);
+        while let Some(event) = peers.events.pop_front() {
             match event {
-                LinkEvent::Handshake(handshake) => self.on_handshake(net, &handshake),
-                LinkEvent::Mismatch => self.update_serving_state(),
-                LinkEvent::PendingReport { node, has_pending } => self.on_pending_report(node, has_pending),
+                LinkEvent::Handshake(handshake) => self.on_handshake(peers, net, &handshake),
+                LinkEvent::Mismatch => self.update_serving_state(peers),
+                LinkEvent::PendingReport { node, has_pending } => self.on_pending_report(peers, node, has_pending),
             }
         }
     }
 
     /// Does the periodic work of the links, whose timeouts may change the serving state.
-    pub(crate) fn tick(&mut self, net: &mut Net) {
-        self.peers.tick(net, self.rollback_guard.tombstones.purged_ms);
-        self.update_serving_state();
-        self.peers.flush(net);
+    pub(crate) fn tick(&mut self, peers: &mut Peers, net: &mut Net) {
+        peers.tick(net, self.rollback_guard.tombstones.purged_ms);
+        self.update_serving_state(peers);
+        peers.flush(net);
     }
 
     /// Switches the routing of requests to the placement of the latest epoch.
-    pub(crate) fn switch_placement(&mut self) {
-        self.update_placement();
-        let exclusion = self.peers.member_table.exclusion_reason();
+    pub(crate) fn switch_placement(&mut self, peers: &Peers) {
+        self.update_placement(peers);
+        let exclusion = peers.member_table.exclusion_reason();
         self.serving.routes_as_member = exclusion.is_none();
-        self.peers.log_lines(exclusion.map(LogLine::Info).as_slice());
+        peers.log_lines(exclusion.map(LogLine::Info).as_slice());
     }
 
     /// Takes the placement of the latest epoch, without changing whether clients are served.
-    pub(crate) fn update_placement(&mut self) {
-        let member_table = &self.peers.member_table;
+    pub(crate) fn update_placement(&mut self, peers: &Peers) {
+        let member_table = &peers.member_table;
         let me = self.config.me;
         let placement = Rc::new(member_table.placement());
         self.shared = vec![Slices::NONE; member_table.names().len()];
@@ -285,8 +285,8 @@ impl Membership {
     /// The first vote would drop the slices that this node owes, whose rows may be on no present replica. Its other
     /// dirty slices are writes that a replica has missed, as a full one does for as long as it is full. They count only
     /// while that replica is down, because it cannot report then whether it is bootstrapping.
-    pub(crate) fn has_incomplete_replica(&self) -> bool {
-        let is_down = |node: NodeId| self.peers.state(node) == PeerState::Down;
+    pub(crate) fn has_incomplete_replica(&self, peers: &Peers) -> bool {
+        let is_down = |node: NodeId| peers.state(node) == PeerState::Down;
         let must_send = |view: &ClusterView| {
             let mut targets = (0..).map(NodeId).zip(&view.has_dirty_slices);
             view.owes_slices || targets.any(|(node, is_dirty)| *is_dirty && is_down(node))
@@ -295,17 +295,17 @@ impl Membership {
     }
 
     /// True unless this node knows that it neither sends nor awaits rows after a change of the settings.
-    pub(crate) fn may_be_rebalancing(&self) -> bool {
+    pub(crate) fn may_be_rebalancing(&self, peers: &Peers) -> bool {
         if self.placement.number > 0 {
             return false;
         }
         // A core that has not reported yet has no entries in `has_dirty_slices`.
         let may_owe = self.views.iter().any(|view| view.owes_slices || view.has_dirty_slices.is_empty());
-        let may_send = |node: NodeId| match self.peers.peers[node.index()].may_have_rows_pending {
+        let may_send = |node: NodeId| match peers.peers[node.index()].may_have_rows_pending {
             Some(may_have_rows_pending) => may_have_rows_pending,
-            None => !self.serving.has_probed_peers || self.peers.is_linked(node),
+            None => !self.serving.has_probed_peers || peers.is_linked(node),
         };
-        may_owe || self.bootstrap.awaited().next().is_some() || self.peers.others().any(may_send)
+        may_owe || self.bootstrap.awaited().next().is_some() || peers.others().any(may_send)
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.
@@ -333,8 +333,8 @@ impl Membership {
     }
 
     /// True if enough members of this node's zone can be reached for `local_quorum` requests of all keys.
-    pub(crate) fn has_local_quorums(&self) -> bool {
-        let is_up = |_, node| self.peers.state(node) != PeerState::Down;
+    pub(crate) fn has_local_quorums(&self, peers: &Peers) -> bool {
+        let is_up = |_, node| peers.state(node) != PeerState::Down;
         self.placement.has_local_quorums(self.config.me, is_up)
     }
 
@@ -365,7 +365,7 @@ impl Membership {
 
     /// Fills `out` with the replicas of a slice and their current states, with this node first if it is one. Returns
     /// their number.
-    pub(crate) fn targets(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> usize {
+    pub(crate) fn targets(&self, peers: &Peers, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> usize {
         let me = self.config.me;
         let replicas = self.placement.replicas(slice);
         let mut count = 0;
@@ -374,7 +374,7 @@ impl Membership {
             count = 1;
         }
         for &node in replicas.iter().filter(|node| **node != me) {
-            let state = self.peers.state(node);
+            let state = peers.state(node);
             out[count] = Target { node, state };
             count += 1;
         }

@@ -16,6 +16,7 @@ use crate::base::slices::Slices;
 use crate::cluster::bootstrap::PendingRows;
 use crate::cluster::rebalance::Rebalance;
 use crate::cluster::ring::Topology;
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::purge_file;
 use crate::node::peer::small_file::BadFile;
 
@@ -41,10 +42,10 @@ impl Membership {
 
     /// Records that the shards have rows. Unless those have arrived while the directory awaited its members, they are
     /// those of a single node, which has all the data that there is.
-    pub(crate) fn on_rows_found(&mut self) {
+    pub(crate) fn on_rows_found(&mut self, peers: &Peers) {
         if !self.serving.is_stored_as_awaiting {
             self.bootstrap.set_began_empty(false);
-            self.update_serving_state();
+            self.update_serving_state(peers);
         }
     }
 
@@ -87,7 +88,7 @@ impl Membership {
 
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
     /// instead of the settings.
-    pub(super) fn restore_members(&mut self, mut stored: MembersFile, is_decided: bool) {
+    pub(super) fn restore_members(&mut self, peers: &Peers, mut stored: MembersFile, is_decided: bool) {
         self.confirmed = stored.last_confirmed().filter(|_| !is_decided);
         let last_list = self.list_start(&stored).last_list();
         if !is_decided {
@@ -102,7 +103,7 @@ impl Membership {
         self.known_members.replaced = std::mem::take(&mut stored.replaced);
         self.known_members.replaced.extend(met.map(str::to_owned));
         stored.identities.forget(names);
-        for node in self.peers.others() {
+        for node in peers.others() {
             let name = &members[node.index()].name;
             let pending = match (stored.identities.has_met(name), stored.pending_senders.contains(name)) {
                 (false, _) => PendingRows::Unheard,
@@ -126,7 +127,7 @@ impl Membership {
         self.list_change.confirmed_list = self.confirmed.as_ref().map(|list| fingerprint(&list.topology));
         self.list_change.since_confirmed = self.past_since_confirmed().unwrap_or_default();
         if self.hand_over.is_list_changed() {
-            self.await_gained_slices(&last_list, &stored.missing_slices);
+            self.await_gained_slices(peers, &last_list, &stored.missing_slices);
         }
         if !is_decided {
             self.refill_members_without_backup(&last_list);
@@ -151,14 +152,14 @@ impl Membership {
 
     /// Applies a change of the member list in the settings: marks the slices that this node gains as missing, like
     /// those that were `still_missing` under the list `before`.
-    fn await_gained_slices(&mut self, (before, old_name): &(Topology, String), still_missing: &Slices) {
+    fn await_gained_slices(&mut self, peers: &Peers, (before, old_name): &(Topology, String), still_missing: &Slices) {
         let change = Rebalance::new(before, old_name, &self.config.topology, &self.placement.ring, self.config.me);
         self.list_change.has_new_replica_sets = change.changes_own_replicas();
         let mut missing = change.gained();
         missing.union(still_missing);
         // Any member may owe these slices, even one that the last list has left out. A node that gains none waits too,
         // before it purges tombstones. Members that have never met this node are awaited already.
-        for node in self.peers.others() {
+        for node in peers.others() {
             if self.bootstrap.pending_rows(node) == PendingRows::Clear {
                 self.bootstrap.restore(node, PendingRows::Owing);
             }
@@ -168,8 +169,8 @@ impl Membership {
 
     /// Applies `-reform`. No node knows which epoch the others were in, so each sends all its rows to their replicas
     /// and waits for the rows of the others.
-    pub(super) fn reform(&mut self) {
-        for node in self.peers.others() {
+    pub(super) fn reform(&mut self, peers: &Peers) {
+        for node in peers.others() {
             self.bootstrap.restore(node, PendingRows::Owing);
             self.hand_over.add(node, &self.placement.slices_of(node));
         }
@@ -185,9 +186,9 @@ impl Membership {
     /// Returns this node's name and the content of `MEMBERS` for a backup. The content has only the member list,
     /// because the backups of the other members get new identities too. An error explains why a backup made now would
     /// be incomplete without any sign of it.
-    pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
-        let epoch = &self.peers.member_table.epoch;
-        if let Some(why) = self.peers.member_table.exclusion_reason() {
+    pub(crate) fn for_backup(&self, peers: &Peers) -> Result<(String, Vec<u8>), String> {
+        let epoch = &peers.member_table.epoch;
+        if let Some(why) = peers.member_table.exclusion_reason() {
             return Err(why);
         }
         if self.bootstrap.incomplete_slices().is_some() {
@@ -205,25 +206,25 @@ impl Membership {
     }
 
     /// Writes `MEMBERS`, and waits until it is durable.
-    pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        let content = self.to_members_file();
+    pub(crate) async fn write_members_file(&mut self, peers: &Peers) -> Result<(), String> {
+        let content = self.to_members_file(peers);
         self.members_file.write_now(&self.rt, &content.encode()).await?;
         self.serving.is_stored_as_awaiting = content.awaits_all;
         Ok(())
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
-    pub(super) fn write_members_file_if_due(&mut self) -> Result<(), String> {
+    pub(super) fn write_members_file_if_due(&mut self, peers: &Peers) -> Result<(), String> {
         if self.members_file.poll_due(&self.rt)? {
-            let content = self.to_members_file();
+            let content = self.to_members_file(peers);
             self.members_file.start_write(&self.rt, content.encode());
         }
         Ok(())
     }
 
     /// Returns the state that the next process needs, as the content of `MEMBERS`.
-    fn to_members_file(&self) -> MembersFile {
-        let Membership { peers, known_members: known, bootstrap, serving, hand_over, confirmed, .. } = self;
+    fn to_members_file(&self, peers: &Peers) -> MembersFile {
+        let Membership { known_members: known, bootstrap, serving, hand_over, confirmed, .. } = self;
         let with = |pending: PendingRows| {
             let nodes = peers.others();
             let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);

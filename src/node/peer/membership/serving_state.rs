@@ -179,63 +179,63 @@ impl NotServing {
 
 impl Membership {
     /// Updates the serving state, and what is known about the member list in the settings.
-    pub(super) fn update_serving_state(&mut self) {
-        self.known_members.are_moving &= self.peers.member_table.epoch.number == 0;
-        self.confirm_list();
-        self.settle_list();
-        self.serving.update(&self.peers, &self.bootstrap, self.known_members.are_moving);
+    pub(super) fn update_serving_state(&mut self, peers: &Peers) {
+        self.known_members.are_moving &= peers.member_table.epoch.number == 0;
+        self.confirm_list(peers);
+        self.settle_list(peers);
+        self.serving.update(peers, &self.bootstrap, self.known_members.are_moving);
     }
 
     /// Confirms the member list once a majority has links with it. A list with other names needs all members.
-    fn confirm_list(&mut self) {
+    fn confirm_list(&mut self, peers: &Peers) {
         if self.serving.is_list_confirmed {
             return;
         }
         self.serving.is_list_confirmed = if self.known_members.are_moving {
-            self.unmet_members().next().is_none()
+            self.unmet_members(peers).next().is_none()
         } else {
-            2 * agreeing_members(&self.peers) > self.peers.member_table.others.len() + 1
+            2 * agreeing_members(peers) > peers.member_table.others.len() + 1
         };
         self.members_file_changed |= self.serving.is_list_confirmed;
     }
 
     /// Returns the members that have never reported to this node or, during a move, not since its start.
-    fn unmet_members(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.others().filter(|node| {
+    fn unmet_members(&self, peers: &Peers) -> impl Iterator<Item = NodeId> {
+        peers.others().filter(|node| {
             self.bootstrap.pending_rows(*node) == PendingRows::Unheard
-                || self.known_members.are_moving && !self.peers.has_been_linked(*node)
+                || self.known_members.are_moving && !peers.has_been_linked(*node)
         })
     }
 
     /// Connects to a member at once if this node cannot serve without it, because that member has just connected.
-    pub(crate) fn on_inbound_link(&mut self, net: &mut Net, name: &str) {
+    pub(crate) fn on_inbound_link(&mut self, peers: &mut Peers, net: &mut Net, name: &str) {
         if self.serving.state != ServingState::Undecided {
             return;
         }
-        let awaited = self.unmet_members().find(|node| self.peers.member_table.name(*node) == name);
+        let awaited = self.unmet_members(peers).find(|node| peers.member_table.name(*node) == name);
         if let Some(node) = awaited {
-            self.peers.connect_now(net, node, self.rollback_guard.tombstones.purged_ms);
+            peers.connect_now(net, node, self.rollback_guard.tombstones.purged_ms);
         }
     }
 
     /// Settles the member list in the settings once all members have been met with it.
-    fn settle_list(&mut self) {
-        if self.serving.is_list_settled || !self.serving.is_list_confirmed || self.peers.member_table.epoch.number > 0 {
+    fn settle_list(&mut self, peers: &Peers) {
+        if self.serving.is_list_settled || !self.serving.is_list_confirmed || peers.member_table.epoch.number > 0 {
             return;
         }
         let identities = &mut self.known_members.identities;
         let is_known = |node: NodeId| {
-            let name = self.peers.member_table.name(node);
+            let name = peers.member_table.name(node);
             // The identity of a member is stored only once it has reported.
             self.bootstrap.pending_rows(node) != PendingRows::Unheard && !identities.is_retired(name)
         };
-        if !self.peers.others().all(is_known) {
+        if !peers.others().all(is_known) {
             return;
         }
         // Until now, a member that the list leaves out might merely have been mistyped.
         self.members_file_changed |= identities.retire(&self.config.topology);
         // A member that is known from an earlier list may have been started with a mistyped one.
-        if self.peers.others().all(|node| self.peers.has_been_linked(node)) {
+        if peers.others().all(|node| peers.has_been_linked(node)) {
             self.serving.is_list_settled = true;
             self.members_file_changed |= self.hand_over.settle();
             self.members_file_changed |= std::mem::take(&mut self.known_members.are_moving);
@@ -243,22 +243,22 @@ impl Membership {
     }
 
     /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
-    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
-        let quorums = self.default_quorums(self.peers.member_table.epoch.list.replication_factor());
-        self.serving.probe(&mut self.peers, &self.bootstrap, quorums, now)
+    pub(crate) fn probe_peers(&mut self, peers: &mut Peers, now: Instant) -> Connectivity {
+        let quorums = self.default_quorums(peers.member_table.epoch.list.replication_factor());
+        self.serving.probe(peers, &self.bootstrap, quorums, now)
     }
 
     /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
     /// own clients.
-    pub(crate) fn may_propose(&self) -> bool {
+    pub(crate) fn may_propose(&self, peers: &Peers) -> bool {
         self.serving.has_probed_peers
             && self.serving.drain_step < Some(DrainStep::Proposals)
-            && self.may_serve(true).is_ok()
+            && self.may_serve(peers, true).is_ok()
     }
 
     /// Returns the error text for a client of a node that has not heard from all the members that it needs.
-    fn waiting_message(&self) -> String {
-        let names: Vec<&str> = self.unmet_members().map(|node| self.peers.member_table.name(node)).collect();
+    fn waiting_message(&self, peers: &Peers) -> String {
+        let names: Vec<&str> = self.unmet_members(peers).map(|node| peers.member_table.name(node)).collect();
         let why = if self.known_members.are_moving {
             "-peers has other names than before, and each must first show a member's data directory"
         } else {
@@ -271,8 +271,8 @@ impl Membership {
     }
 
     /// Checks whether a request for data may be executed. `write` says whether the request would change data.
-    pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
-        let member_table = &self.peers.member_table;
+    pub(crate) fn may_serve(&self, peers: &Peers, write: bool) -> Result<(), NotServing> {
+        let member_table = &peers.member_table;
         let (code, why) = match self.serving.state {
             _ if !self.serving.routes_as_member || self.serving.has_non_member_core => {
                 let soon = || "this node is being added to the cluster; try again".to_owned();
@@ -287,7 +287,7 @@ impl Membership {
                 ),
             ),
             ServingState::Upgrading => {
-                let warning = self.peers.upgrade_warning().unwrap_or_default();
+                let warning = peers.upgrade_warning().unwrap_or_default();
                 ("upgrading", format!("nothing was done, because {warning}"))
             }
             ServingState::Serving if write && self.serving.has_no_clock_bound => (
@@ -296,11 +296,11 @@ impl Membership {
                  repeat; nothing was done; write through another node"
                     .to_owned(),
             ),
-            ServingState::Serving => match self.peers.clocks.excessive_skew_ms().filter(|_| write) {
+            ServingState::Serving => match peers.clocks.excessive_skew_ms().filter(|_| write) {
                 Some(offset_ms) => ("clock_skew", clock_skew_message(offset_ms)),
                 None => return Ok(()),
             },
-            ServingState::Undecided => ("joining", self.waiting_message()),
+            ServingState::Undecided => ("joining", self.waiting_message(peers)),
             ServingState::IdentityRejected(node) => (
                 "not_accepted",
                 format!(

@@ -11,6 +11,7 @@ use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 use crate::cluster::placement::ZoneCoverage;
 use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
+use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::rt::mesh::Port;
 
@@ -20,6 +21,7 @@ impl Membership {
     /// node has given up. `users` lists the members, and their cores, that use a link to this core.
     pub(crate) fn share_view<'a>(
         &mut self,
+        peers: &Peers,
         has_dirty_slices: Vec<bool>,
         owes_slices: bool,
         users: impl Iterator<Item = (&'a str, u16)>,
@@ -27,81 +29,81 @@ impl Membership {
     ) {
         let core = self.rt.core();
         let users = users.filter_map(|(name, core)| {
-            let node = self.peers.member_table.find(name)?;
+            let node = peers.member_table.find(name)?;
             Some((node, core))
         });
-        let mut users: Vec<_> = if self.peers.is_past_startup() { Vec::new() } else { users.collect() };
+        let mut users: Vec<_> = if peers.is_past_startup() { Vec::new() } else { users.collect() };
         users.sort_unstable();
         users.dedup();
-        let view = ClusterView { has_dirty_slices, owes_slices, linked_cores: users, ..self.core_view() };
+        let view = ClusterView { has_dirty_slices, owes_slices, linked_cores: users, ..self.core_view(peers) };
         if view != self.views[core] {
             self.views[core] = view.clone();
             broadcast(&self.rt, port, || MsgKind::ViewChanged(view.clone()));
-            self.note_users();
+            self.note_users(peers);
         }
     }
 
     /// Records the view that another core has sent.
-    pub(crate) fn on_core_view(&mut self, core: usize, view: ClusterView) {
+    pub(crate) fn on_core_view(&mut self, peers: &Peers, core: usize, view: ClusterView) {
         if core == 0 {
             self.serving.has_no_clock_bound = view.no_clock_bound;
         }
         self.views[core] = view;
-        self.note_users();
+        self.note_users(peers);
         let mut others = self.views.iter().enumerate().filter(|(core, _)| *core != self.rt.core());
         self.serving.has_non_member_core = others.any(|(_, view)| view.not_member);
     }
 
     /// Returns the view of the node, which is the worst that any of its cores sees.
-    pub(crate) fn view(&self) -> ClusterView {
-        let mut view = self.core_view();
+    pub(crate) fn view(&self, peers: &Peers) -> ClusterView {
+        let mut view = self.core_view(peers);
         for other in &self.views {
             view.merge_worst(other);
         }
-        view.unlinked = !self.peers.is_past_startup() && !self.is_used_by_all(&view);
+        view.unlinked = !peers.is_past_startup() && !self.is_used_by_all(peers, &view);
         view
     }
 
     /// True if every member that is up has begun to use this node. If an orchestrator restarted the next node before
     /// that, those members would be left with too few replicas.
-    fn is_used_by_all(&self, view: &ClusterView) -> bool {
-        let mut up = self.peers.others().filter(|node| view.of(*node) == PeerStatus::Up);
-        up.all(|node| self.users.contains(&node) || self.is_used_by(node))
+    fn is_used_by_all(&self, peers: &Peers, view: &ClusterView) -> bool {
+        let mut up = peers.others().filter(|node| view.of(*node) == PeerStatus::Up);
+        up.all(|node| self.users.contains(&node) || self.is_used_by(peers, node))
     }
 
     /// True if every core of this member uses a link to this node.
-    fn is_used_by(&self, node: NodeId) -> bool {
+    fn is_used_by(&self, peers: &Peers, node: NodeId) -> bool {
         let links = self.views.iter().flat_map(|view| &view.linked_cores);
         let mut cores: Vec<_> = links.filter(|(user, _)| *user == node).map(|(_, core)| *core).collect();
         cores.sort_unstable();
         cores.dedup();
-        cores.len() >= self.peers.cores(node)
+        cores.len() >= peers.cores(node)
     }
 
     /// Remembers the members that use this node. Otherwise the restart of one would make all recently started nodes
     /// unready at once.
-    fn note_users(&mut self) {
-        if self.peers.is_past_startup() {
+    fn note_users(&mut self, peers: &Peers) {
+        if peers.is_past_startup() {
             return;
         }
         // The number of a member's cores is known only after a handshake with it.
         let is_new =
-            |node: &NodeId| !self.users.contains(node) && self.peers.is_linked(*node) && self.is_used_by(*node);
-        let new: Vec<NodeId> = self.peers.others().filter(is_new).collect();
+            |node: &NodeId| !self.users.contains(node) && peers.is_linked(*node) && self.is_used_by(peers, *node);
+        let new: Vec<NodeId> = peers.others().filter(is_new).collect();
         self.users.extend(new);
     }
 
     /// Returns this core's current view of the cluster.
-    fn core_view(&self) -> ClusterView {
-        let nodes = (0..self.peers.peers.len() as u16).map(NodeId);
-        let peer_status = |node| match (self.peers.is_mismatched(node), self.peers.state(node)) {
-            _ if !self.peers.member_table.others.contains(&node) => PeerStatus::Gone,
+    fn core_view(&self, peers: &Peers) -> ClusterView {
+        let nodes = (0..peers.peers.len() as u16).map(NodeId);
+        let peer_status = |node| match (peers.is_mismatched(node), peers.state(node)) {
+            _ if !peers.member_table.others.contains(&node) => PeerStatus::Gone,
             (true, _) => PeerStatus::Mismatch,
             (_, PeerState::Up) => PeerStatus::Up,
             (_, PeerState::Suspect) => PeerStatus::Suspect,
             (_, PeerState::Down) => PeerStatus::Down,
         };
-        let epoch = &self.peers.member_table.epoch;
+        let epoch = &peers.member_table.epoch;
         let me = self.config.own_name();
         let is_being_removed = epoch.next.as_ref().is_some_and(|next| next.member(me).is_none());
         let is_local = self.default_level == ConsistencyLevel::LocalQuorum;
@@ -115,14 +117,14 @@ impl Membership {
                 || self.rt.core() == 0 && self.serving.is_stored_as_awaiting
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
-            no_quorum: self.is_cut_off(),
+            no_quorum: self.is_cut_off(peers),
             refused: matches!(
                 self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_) | ServingState::Upgrading
             ),
-            skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.serving.has_no_clock_bound,
+            skewed: peers.clocks.excessive_skew_ms().is_some() || self.serving.has_no_clock_bound,
             no_clock_bound: self.serving.has_no_clock_bound,
-            ahead_tenths: -self.peers.clocks.offset_ms() / 100,
+            ahead_tenths: -peers.clocks.offset_ms() / 100,
             linked_cores: Vec::new(),
             unlinked: false,
             has_dirty_slices: Vec::new(),

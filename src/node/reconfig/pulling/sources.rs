@@ -14,9 +14,9 @@ use crate::base::rows::Rows;
 use crate::base::scan::{Direction, Page};
 use crate::base::slices::Slices;
 use crate::cluster::PeerState;
+use crate::node::core::ClusterState;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::peer::membership::Membership;
 use crate::node::reconfig::transfer::{Delay, PAGE_BYTES};
 use crate::node::shared::task::Oneshot;
 use crate::wire::protocol::RefusalReason;
@@ -60,13 +60,13 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sender {
-    pub(super) fn all(members: &Membership) -> Vec<Sender> {
-        let transfers = members.placement.transfers();
+    pub(super) fn all(cluster: &ClusterState) -> Vec<Sender> {
+        let transfers = cluster.members.placement.transfers();
         let mut senders = Vec::new();
-        for transfer in transfers.iter().filter(|transfer| transfer.to == members.config.me) {
+        for transfer in transfers.iter().filter(|transfer| transfer.to == cluster.members.config.me) {
             senders.push(Sender {
                 node: transfer.from,
-                name: members.peers.member_table.name(transfer.from).to_owned(),
+                name: cluster.peers.member_table.name(transfer.from).to_owned(),
                 slices: transfer.slices.clone(),
                 receivers: transfers.iter().filter(|other| other.from == transfer.from).count(),
             });
@@ -105,7 +105,7 @@ impl<'a> Sources<'a> {
     pub(super) async fn open(pulling: &'a Pulling, part: ShardOf, after: Vec<u8>) -> Result<Sources<'a>, Interruption> {
         let senders = pulling.senders.clone();
         let list = pulling.calls.call(move |(_, parts)| -> Result<Vec<Source>, Interruption> {
-            let peers = &parts.members.peers;
+            let peers = &parts.cluster.peers;
             let mut list = Vec::new();
             for sender in senders {
                 for shard in sender.shards_for(peers, part)? {
@@ -192,7 +192,7 @@ impl<'a> Sources<'a> {
         };
         let request = MoveRequest { epoch: self.pulling.transfer.epoch, shard: source.shard, pull: Some(pull) };
         let node = source.sender.node;
-        self.pulling.calls.call(move |(_, parts)| parts.members.peers.ask_shard(node, request))
+        self.pulling.calls.call(move |(_, parts)| parts.cluster.peers.ask_shard(node, request))
     }
 
     /// Returns the next page of a source. It waits for a sender that is not ready, or has lost rows to corruption.

@@ -181,7 +181,7 @@ impl Streaming {
     ) -> Result<Vec<(ShardOf, PullStatus)>, String> {
         let node = transfer.to;
         let unreachable = || format!("{name} cannot be reached");
-        let shards = self.calls.call(move |(_, parts)| parts.members.peers.shards(node)).await;
+        let shards = self.calls.call(move |(_, parts)| parts.cluster.peers.shards(node)).await;
         if shards == 0 {
             return Err(unreachable());
         }
@@ -189,7 +189,7 @@ impl Streaming {
         for theirs in overlapping_shards(shard, self.shard_count, shards) {
             let part = ShardOf { shard: theirs, shards };
             let request = MoveRequest { epoch: self.transfer.epoch, shard: part, pull: None };
-            let response = self.calls.call(move |(_, parts)| parts.members.peers.ask_shard(node, request)).await;
+            let response = self.calls.call(move |(_, parts)| parts.cluster.peers.ask_shard(node, request)).await;
             let status = match response.await {
                 PeerResponse::PullStatus(status) => status,
                 PeerResponse::Refused(RefusalReason::Unsupported) => PullStatus::Declined(Vec::new()),

@@ -113,7 +113,7 @@ impl Streaming {
                 return None;
             }
             self.old_replicas.others.borrow_mut().remove(&node);
-            let name = self.calls.call(move |(_, parts)| parts.members.peers.member_table.name(node).to_owned()).await;
+            let name = self.calls.call(move |(_, parts)| parts.cluster.peers.member_table.name(node).to_owned()).await;
             self.transfer
                 .logger
                 .warn(&format!("{name} does not send the history that this node lacks, so receivers may lose it"));
@@ -124,7 +124,7 @@ impl Streaming {
     /// Returns a member's shards that share keys with the local `shard`, unless the member is down.
     async fn shards_of(&self, node: NodeId, shard: u16) -> Option<Range<u16>> {
         let theirs = self.calls.call(move |(_, parts)| {
-            let peers = &parts.members.peers;
+            let peers = &parts.cluster.peers;
             let is_usable = peers.state(node) != PeerState::Down;
             // The number is 0 before the first handshake.
             Some(peers.shards(node)).filter(|count| is_usable && *count > 0)
@@ -224,7 +224,7 @@ impl Streaming {
     ) -> Option<PeerResponse> {
         let attempt = async || {
             let send = send.clone();
-            let response = self.calls.call(move |(_, parts)| send(&mut parts.members.peers)).await;
+            let response = self.calls.call(move |(_, parts)| send(&mut parts.cluster.peers)).await;
             let response = response.until(&self.transfer.rt, self.transfer.rt.now() + PAGE_TIMEOUT).await;
             response.filter(|response| !matches!(response, PeerResponse::Refused(_) | PeerResponse::Lost))
         };

@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::plan::{epoch_id, peer_shard, plan_jobs};
 use crate::base::time::{Instant, millis};
 use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
-use crate::node::peer::membership::Membership;
+use crate::node::core::ClusterState;
+use crate::node::peer::link::peers::Peers;
 use crate::node::shards::Shards;
 use crate::node::shared::repair_status::RepairStatus;
 use crate::store::{ScanBuffers, Store};
@@ -81,24 +82,24 @@ impl FullPass {
     }
 
     /// Handles an event, and returns what to do next. That is never [`Step::Plan`].
-    pub(super) fn on(&mut self, shards: &Shards, members: &Membership, event: Event) -> Step {
+    pub(super) fn on(&mut self, shards: &Shards, cluster: &ClusterState, event: Event) -> Step {
         let now = shards.rt.now();
         if std::mem::take(&mut self.must_restart) {
             self.schedule.restart(now);
             return Step::Idle;
         }
-        self.record_progress(shards, members, &event);
+        self.record_progress(shards, &cluster.peers, &event);
         let mut step = self.schedule.on(now, event);
         if step == Step::Plan {
             self.begin_due_passes(shards);
-            let jobs = self.plan(shards, members);
+            let jobs = self.plan(shards, cluster);
             step = self.schedule.on(now, Event::Planned { jobs, whole: self.is_plan_complete });
         }
         match &mut step {
-            Step::Ended { .. } => self.end_attempt(shards, members),
+            Step::Ended { .. } => self.end_attempt(shards, cluster),
             Step::Page { job, after: after @ None } => {
                 self.job = Some(*job);
-                *after = resume_key(shards, members, *job);
+                *after = resume_key(shards, &cluster.peers, *job);
             }
             Step::Page { .. } | Step::Idle | Step::Plan => {}
         }
@@ -121,13 +122,13 @@ impl FullPass {
         interval.saturating_sub(Duration::from_millis(elapsed_ms))
     }
 
-    fn record_progress(&mut self, shards: &Shards, members: &Membership, event: &Event) {
+    fn record_progress(&mut self, shards: &Shards, peers: &Peers, event: &Event) {
         match event {
             Event::Done { upto } => {
                 if let Some(job) = self.job
                     && let Some(store) = shards.store_at(job.at)
                 {
-                    store.repair_state_mut().full_pass_mut().advance(&peer_shard(members, job), upto.clone());
+                    store.repair_state_mut().full_pass_mut().advance(&peer_shard(peers, job), upto.clone());
                 }
             }
             Event::Unreadable { .. } => self.job = None,
@@ -153,8 +154,8 @@ impl FullPass {
     }
 
     /// Returns the jobs of a new attempt.
-    fn plan(&mut self, shards: &Shards, members: &Membership) -> Vec<Job> {
-        let (all_jobs, is_complete) = plan_jobs(shards, members);
+    fn plan(&mut self, shards: &Shards, cluster: &ClusterState) -> Vec<Job> {
+        let (all_jobs, is_complete) = plan_jobs(shards, cluster);
         self.is_plan_complete = is_complete;
         self.failure = None;
         let mut open_jobs = Vec::new();
@@ -162,17 +163,21 @@ impl FullPass {
             let jobs = all_jobs.iter().copied().filter(|job| job.at == at);
             let mut state = store.repair_state_mut();
             let progress = state.full_pass_mut();
-            progress.plan(epoch_id(members), jobs.clone().map(|job| peer_shard(members, job)).collect(), is_complete);
-            open_jobs.extend(jobs.filter(|job| progress.open_job(&peer_shard(members, *job)).is_some()));
+            progress.plan(
+                epoch_id(cluster),
+                jobs.clone().map(|job| peer_shard(&cluster.peers, job)).collect(),
+                is_complete,
+            );
+            open_jobs.extend(jobs.filter(|job| progress.open_job(&peer_shard(&cluster.peers, *job)).is_some()));
         }
         self.planned = unfinished(shards).map(|(at, _)| at).collect();
         open_jobs
     }
 
-    fn end_attempt(&mut self, shards: &Shards, members: &Membership) {
+    fn end_attempt(&mut self, shards: &Shards, cluster: &ClusterState) {
         for (at, store) in unfinished(shards) {
             if self.is_plan_complete && self.planned.contains(&at) {
-                store.repair_state_mut().full_pass_mut().end_if_done(epoch_id(members), shards.wall_ms);
+                store.repair_state_mut().full_pass_mut().end_if_done(epoch_id(cluster), shards.wall_ms);
             }
             store.save_repair_state();
         }
@@ -212,7 +217,7 @@ fn remaining_bytes(store: &Store) -> u64 {
 }
 
 /// Returns the key up to which earlier attempts have done `job`.
-fn resume_key(shards: &Shards, members: &Membership, job: Job) -> Option<Box<[u8]>> {
+fn resume_key(shards: &Shards, peers: &Peers, job: Job) -> Option<Box<[u8]>> {
     let state = shards.store_at(job.at)?.repair_state();
-    state.full_pass().open_job(&peer_shard(members, job))?.after.clone()
+    state.full_pass().open_job(&peer_shard(peers, job))?.after.clone()
 }

@@ -75,7 +75,8 @@ impl AntiEntropyTask {
         let upto = self.compare_page(kind, job, after).await?;
         if upto.is_none() && self.passes.borrow().routine.needs_position() {
             let timeline = self.timeline(job).await?;
-            self.call(move |passes, core| passes.routine.on_last_timeline(core.shards, core.members, &timeline)).await;
+            self.call(move |passes, core| passes.routine.on_last_timeline(core.shards, &core.cluster.peers, &timeline))
+                .await;
         }
         Ok(upto)
     }
@@ -83,7 +84,7 @@ impl AntiEntropyTask {
     /// Asks for the timeline of the peer's shard in `job`.
     async fn timeline(&self, job: Job) -> Result<Timeline, PageError> {
         let request = Message::TimelineRequest { shard: job.shard };
-        match self.task.ask(move |members| members.peers.ask(job.node, None, &request)).await {
+        match self.task.ask(move |cluster| cluster.peers.ask(job.node, None, &request)).await {
             PeerResponse::Timeline(timeline) => Ok(timeline),
             response => Err(response.into()),
         }
@@ -98,10 +99,10 @@ impl AntiEntropyTask {
                 with_tombstones: true,
                 is_background: true,
                 since: if kind == PassKind::Routine { passes.routine.since() } else { 0 },
-                slices: Some(Box::new(core.members.shared_slices(job.node))),
+                slices: Some(Box::new(core.cluster.members.shared_slices(job.node))),
                 ..ScanRange::default()
             };
-            Some((Rc::clone(core.shards.store_at(job.at)?), range, core.members.config.anti_entropy.rows))
+            Some((Rc::clone(core.shards.store_at(job.at)?), range, core.cluster.members.config.anti_entropy.rows))
         });
         let (store, range, rows_max) = planned.await.ok_or(PageError::Unreadable(None))?;
         let buffers = Rc::clone(self.passes.borrow_mut().buffers(kind));
@@ -110,11 +111,11 @@ impl AntiEntropyTask {
         let sent = self.call(move |passes, core| {
             let mut filter = repair_filter(core);
             if kind == PassKind::Routine {
-                passes.routine.check_pass(core.shards, core.members);
-                passes.routine.on_filter(&mut filter, core.purging.state().is_by_age());
+                passes.routine.check_pass(core.shards, core.cluster);
+                passes.routine.on_filter(&mut filter, core.cluster.purging.state().is_by_age());
             }
             let sent = send_checksum(core, job, &rows, range, filter)?;
-            passes.schedule(kind).discount(core.members.peers.latencies.shortest_round_trip(job.node));
+            passes.schedule(kind).discount(core.cluster.peers.latencies.shortest_round_trip(job.node));
             Some(sent)
         });
         let Some((page, response)) = sent.await else {
@@ -145,7 +146,7 @@ impl AntiEntropyTask {
             return Ok(resume);
         }
         let count = rows.len() as u64;
-        match self.task.ask(move |members| members.peers.ask_to_write(job.node, &rows)).await {
+        match self.task.ask(move |cluster| cluster.peers.ask_to_write(job.node, &rows)).await {
             PeerResponse::Written => {
                 self.passes.borrow_mut().sent_rows += count;
                 self.task.counters.add(Metric::RowsRepaired, count);
@@ -163,13 +164,13 @@ impl AntiEntropyTask {
 
 /// Sends the peer the checksum of the rows that were read from `range`. Returns `None` if none is to be compared.
 fn send_checksum(
-    RepairParts { shards, members, .. }: &mut RepairParts<'_>,
+    RepairParts { shards, cluster, .. }: &mut RepairParts<'_>,
     job: Job,
     rows: &Rows,
     range: ScanRange,
     filter: RepairFilter,
 ) -> Option<(ComparedPage, Oneshot<PeerResponse>)> {
-    let theirs = ShardFilter { shard_count: members.peers.shards(job.node).max(1), shard: job.shard };
+    let theirs = ShardFilter { shard_count: cluster.peers.shards(job.node).max(1), shard: job.shard };
     let mut sum = RangeDigest::default();
     let is_compared = |row: &Row<'_>| {
         let hash = shards.partitioner().hash(row.key);
@@ -194,7 +195,7 @@ fn send_checksum(
         slices: range.slices.expect("a page is read from the shared slices"),
     };
     let hash = shards.partitioner().hash(last.key);
-    let response = members.peers.ask(job.node, Some(hash), &Message::Compare { compare, since: range.since });
+    let response = cluster.peers.ask(job.node, Some(hash), &Message::Compare { compare, since: range.since });
     Some((ComparedPage { rows, after: range.after, filter }, response))
 }
 

@@ -16,7 +16,8 @@ use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
 use crate::cluster::purge::Pass;
-use crate::node::peer::membership::Membership;
+use crate::node::core::ClusterState;
+use crate::node::peer::link::peers::Peers;
 use crate::node::repair::RepairParts;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
@@ -76,11 +77,11 @@ impl RoutinePass {
 
     /// Handles an event, and returns what to do next. That is never [`Step::Plan`].
     pub(super) fn on(&mut self, core: &RepairParts<'_>, event: Event) -> Step {
-        let RepairParts { shards, members, .. } = core;
+        let RepairParts { shards, cluster, .. } = core;
         let now = shards.rt.now();
         match (&event, &mut self.comparison) {
             // The job has had no rows to compare, or `on_last_timeline` would have ended its comparison.
-            (Event::Done { upto: None }, Some(comparison)) => comparison.record(shards, members),
+            (Event::Done { upto: None }, Some(comparison)) => comparison.record(shards, &cluster.peers),
             // Rows have been skipped, so the agreement cannot grow beyond what it was.
             (Event::Unreadable { .. }, Some(comparison)) => comparison.below = comparison.below.min(comparison.since),
             _ => {}
@@ -94,7 +95,7 @@ impl RoutinePass {
             step = self.schedule.on(now, planned);
         }
         match step {
-            Step::Ended { whole: is_complete } => self.end_pass(shards, members, is_complete),
+            Step::Ended { whole: is_complete } => self.end_pass(shards, cluster, is_complete),
             Step::Page { after: None, .. } => self.comparison = None,
             Step::Page { .. } | Step::Idle | Step::Plan => {}
         }
@@ -107,12 +108,12 @@ impl RoutinePass {
     }
 
     /// Begins a pass, and returns the event with its jobs.
-    fn begin_pass(&mut self, RepairParts { repair, shards, members, .. }: &RepairParts<'_>) -> Event {
-        let (jobs, is_complete) = plan_jobs(shards, members);
+    fn begin_pass(&mut self, RepairParts { repair, shards, cluster, .. }: &RepairParts<'_>) -> Event {
+        let (jobs, is_complete) = plan_jobs(shards, cluster);
         // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
         // then proves nothing about tombstones.
-        let is_rebalancing = repair.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
-        let pass = match pass_from_now(shards, members) {
+        let is_rebalancing = repair.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(&cluster.members));
+        let pass = match pass_from_now(shards, cluster) {
             Ok(_) if is_rebalancing => Err(PassProblem::RowsMoving),
             // Members that are down cannot confirm the clock.
             Ok(_) | Err(PassProblem::Clock) if !is_complete => Err(PassProblem::MemberMissing),
@@ -139,8 +140,8 @@ impl RoutinePass {
             let since = if after.is_some() {
                 self.since()
             } else {
-                let peer = peer_shard(core.members, job);
-                compared_since(core, store.repair_state().expected_since(epoch_id(core.members), &peer))
+                let peer = peer_shard(&core.cluster.peers, job);
+                compared_since(core, store.repair_state().expected_since(epoch_id(core.cluster), &peer))
             };
             bytes += store.table_bytes_after(after, since);
         }
@@ -169,12 +170,12 @@ impl RoutinePass {
         let (Some(store), Some(position)) = (core.shards.store_at(job.at), timeline.latest()) else {
             return;
         };
-        let peer = peer_shard(core.members, job);
-        let agreed = store.repair_state_mut().begin_comparison(epoch_id(core.members), &peer, timeline);
+        let peer = peer_shard(&core.cluster.peers, job);
+        let agreed = store.repair_state_mut().begin_comparison(epoch_id(core.cluster), &peer, timeline);
         let since = compared_since(core, agreed);
         let comparison = Comparison { job, since, below: repair_filter(core).recent_from, position, has_rows: false };
         if bugs::is_active(Bug::AgreedBeforeCompared) {
-            comparison.record(core.shards, core.members);
+            comparison.record(core.shards, &core.cluster.peers);
         }
         self.comparison = Some(comparison);
     }
@@ -218,22 +219,22 @@ impl RoutinePass {
 
     /// Ends the comparison with the timeline that the peer has reported after the last page. If its shard is in another
     /// run by now, it may have lost the rows of earlier pages.
-    pub(super) fn on_last_timeline(&mut self, shards: &Shards, members: &Membership, timeline: &Timeline) {
+    pub(super) fn on_last_timeline(&mut self, shards: &Shards, peers: &Peers, timeline: &Timeline) {
         if let Some(comparison) = self.comparison.take()
             && let Some(position) = timeline.latest()
             && position.run == comparison.position.run
         {
-            Comparison { position, ..comparison }.record(shards, members);
+            Comparison { position, ..comparison }.record(shards, peers);
         }
     }
 
     /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
     /// or the clock is no longer confirmed.
-    pub(super) fn check_pass(&mut self, shards: &Shards, members: &Membership) {
+    pub(super) fn check_pass(&mut self, shards: &Shards, cluster: &ClusterState) {
         let Some(pass) = &mut self.pass else {
             return;
         };
-        match pass_from_now(shards, members) {
+        match pass_from_now(shards, cluster) {
             Ok(now) if pass.epoch == now.epoch => pass.sent_ms = pass.sent_ms.min(now.sent_ms),
             now => {
                 self.pass = None;
@@ -243,8 +244,8 @@ impl RoutinePass {
     }
 
     /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
-    fn end_pass(&mut self, shards: &Shards, members: &Membership, is_complete: bool) {
-        self.check_pass(shards, members);
+    fn end_pass(&mut self, shards: &Shards, cluster: &ClusterState, is_complete: bool) {
+        self.check_pass(shards, cluster);
         if self.pass.is_some() && !is_complete {
             self.failure.get_or_insert(PassProblem::RequestsFailed);
         }
@@ -264,9 +265,9 @@ impl RoutinePass {
 
 impl Comparison {
     /// Records the agreement. It is stored at once only if repeating the job would take work.
-    fn record(&self, shards: &Shards, members: &Membership) {
+    fn record(&self, shards: &Shards, peers: &Peers) {
         if let Some(store) = shards.store_at(self.job.at) {
-            store.repair_state_mut().end_comparison(peer_shard(members, self.job), self.below, self.position);
+            store.repair_state_mut().end_comparison(peer_shard(peers, self.job), self.below, self.position);
             if self.has_rows {
                 store.save_repair_state();
             }
@@ -276,7 +277,7 @@ impl Comparison {
 
 /// Returns the timestamp from which rows are compared with a peer that has those below `agreed`.
 fn compared_since(core: &RepairParts<'_>, agreed: u64) -> u64 {
-    let purge_state = core.purging.state();
+    let purge_state = core.cluster.purging.state();
     // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
     let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
     let needs_all_rows = purge_state.is_by_age() || agreed < purged;
@@ -285,16 +286,16 @@ fn compared_since(core: &RepairParts<'_>, agreed: u64) -> u64 {
 
 /// Returns what a complete pass would prove if it began now. It proves nothing during a membership change, or while the
 /// clock, which determines the age of rows, is not confirmed.
-fn pass_from_now(shards: &Shards, members: &Membership) -> Result<Pass, PassProblem> {
-    if members.placement.next.is_some() {
+fn pass_from_now(shards: &Shards, cluster: &ClusterState) -> Result<Pass, PassProblem> {
+    if cluster.members.placement.next.is_some() {
         return Err(PassProblem::RowsMoving);
     }
-    if !members.peers.clocks.is_confirmed() {
+    if !cluster.peers.clocks.is_confirmed() {
         return Err(PassProblem::Clock);
     }
-    let settle_ms = millis(members.config.settle_time());
+    let settle_ms = millis(cluster.members.config.settle_time());
     Ok(Pass {
-        epoch: members.placement.number,
+        epoch: cluster.members.placement.number,
         began: shards.rt.now(),
         sent_ms: shards.wall_ms.saturating_sub(settle_ms),
     })

@@ -7,6 +7,8 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
 use crate::base::slices::Slices;
 use crate::cluster::PeerState;
+use crate::node::core::ClusterState;
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_row::Hint;
 use crate::node::shards::Shards;
@@ -22,8 +24,8 @@ impl ShardHints {
     }
 
     /// Remembers the members that the latest epoch declares lost, in case the change is cancelled.
-    pub(crate) fn note_lost_members(&mut self, members: &Membership) {
-        let member_table = &members.peers.member_table;
+    pub(crate) fn note_lost_members(&mut self, peers: &Peers) {
+        let member_table = &peers.member_table;
         let epoch = &member_table.epoch;
         for lost in epoch.lost.iter().filter_map(|name| epoch.list.member(name)) {
             if let Some(node) = member_table.find(&lost.name) {
@@ -34,8 +36,8 @@ impl ShardHints {
 
     /// Marks all shared slices as dirty for each lost directory that is a member's again. It has got no writes during
     /// the change, and its earlier hints have gone to its replacement or to other replicas.
-    pub(crate) fn mark_returned_members(&mut self, members: &Membership) {
-        let member_table = &members.peers.member_table;
+    pub(crate) fn mark_returned_members(&mut self, cluster: &ClusterState) {
+        let member_table = &cluster.peers.member_table;
         for (node, target) in (0..).map(NodeId).zip(&mut self.targets) {
             let name = member_table.name(node);
             if member_table.epoch.lost.iter().any(|lost| lost == name) {
@@ -44,7 +46,11 @@ impl ShardHints {
             if let Some(since) = target.lost_directory.take()
                 && member_table.epoch.member(name).is_some_and(|member| member.since == since)
             {
-                members.shared_slices(node).iter().for_each(|slice| target.mark_dirty(members, node, slice));
+                cluster
+                    .members
+                    .shared_slices(node)
+                    .iter()
+                    .for_each(|slice| target.mark_dirty(&cluster.members, node, slice));
             }
         }
     }
@@ -78,10 +84,10 @@ impl ShardHints {
 
     /// Drops the dirty slices that this node is about to stream to a member that rejoins under its old name. It must be
     /// called before that streaming begins, which then sends every row that a pass would.
-    pub(crate) fn drop_streamed_dirty_slices(&mut self, members: &Membership) {
-        let joiners = members.peers.member_table.joiners();
-        for transfer in members.placement.transfers() {
-            if transfer.from == members.config.me && joiners.contains(&transfer.to) {
+    pub(crate) fn drop_streamed_dirty_slices(&mut self, cluster: &ClusterState) {
+        let joiners = cluster.peers.member_table.joiners();
+        for transfer in cluster.members.placement.transfers() {
+            if transfer.from == cluster.members.config.me && joiners.contains(&transfer.to) {
                 let target = &mut self.targets[transfer.to.index()];
                 let mut kept = target.state.dirty_slices().clone();
                 kept.subtract(&transfer.slices);
@@ -94,11 +100,11 @@ impl ShardHints {
 
 /// True if the hints for `node` can be processed now. This node must be a member, and `node` must either be reachable
 /// or have left the cluster, in which case its hints are redirected.
-pub(super) fn can_process_hints(members: &Membership, node: NodeId) -> bool {
-    let member_table = &members.peers.member_table;
+pub(super) fn can_process_hints(cluster: &ClusterState, node: NodeId) -> bool {
+    let member_table = &cluster.peers.member_table;
     let has_left = member_table.epoch.member(member_table.name(node)).is_none()
-        && member_table.epoch.number == members.placement.number;
-    member_table.own_member().is_some() && (has_left || members.peers.state(node) != PeerState::Down)
+        && member_table.epoch.number == cluster.members.placement.number;
+    member_table.own_member().is_some() && (has_left || cluster.peers.state(node) != PeerState::Down)
 }
 
 impl ReplicaRepair {
@@ -118,11 +124,11 @@ impl ReplicaRepair {
     pub(super) fn redirect_hints(
         &mut self,
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         (shard_index, node): (usize, NodeId),
         hints: &mut Vec<Hint>,
     ) -> bool {
-        let placement = &members.placement;
+        let placement = &cluster.members.placement;
         let slice = |hint: &Hint| shards.partitioner().hash(&hint.key).slice();
         let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
         if placement.number == 0 || !hints.iter().any(is_misdirected) {
@@ -132,7 +138,7 @@ impl ReplicaRepair {
         for hint in hints.iter() {
             let rows = [OwnedRow { key: hint.key.clone(), entry: hint.entry.clone() }];
             for replica in placement.replicas(slice(hint)) {
-                self.store_hints(shards, members, *replica, shards.first() + shard_index as u16, &rows);
+                self.store_hints(shards, cluster, *replica, shards.first() + shard_index as u16, &rows);
             }
         }
         true

@@ -31,6 +31,7 @@ use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
+use crate::node::core::ClusterState;
 use crate::node::messages::address::{HandoffTicket, ReplyTo, RequestTag};
 use crate::node::messages::mesh::{PromiseCheck, Reply};
 
@@ -178,16 +179,16 @@ impl ReplicaRepair {
     pub(crate) fn store_hints(
         &mut self,
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         node: NodeId,
         shard: u16,
         rows: &[OwnedRow],
     ) {
         let now = shards.rt.now();
         let shard_index = usize::from(shard - shards.first());
-        let me = members.config.me;
-        let placement = &members.placement;
-        let mismatched = members.peers.is_mismatched(node);
+        let me = cluster.members.config.me;
+        let placement = &cluster.members.placement;
+        let mismatched = cluster.peers.is_mismatched(node);
         let Some(hints) = self.hints.get_mut(shard_index) else {
             return;
         };
@@ -206,7 +207,7 @@ impl ReplicaRepair {
                 shards.counters.count(Metric::HintsKept);
                 continue;
             }
-            target.mark_dirty(members, node, slice);
+            target.mark_dirty(&cluster.members, node, slice);
             shards.counters.count(Metric::HintsDropped);
         }
         if target.is_up {
@@ -216,13 +217,13 @@ impl ReplicaRepair {
 
     /// Does the periodic work for each shard and member: saves changed dirty slices, and notifies the state machine of
     /// members that went up or down, of timeouts, and of timers that are due.
-    pub(crate) fn poll_handoffs(&mut self, shards: &Shards, members: &Membership) {
+    pub(crate) fn poll_handoffs(&mut self, shards: &Shards, cluster: &ClusterState) {
         let now = shards.rt.now();
         for shard_index in 0..self.hints.len() {
-            self.mark_lost_hints(shards, members, shard_index);
-            for node in members.peers.member_table.nodes() {
+            self.mark_lost_hints(shards, &cluster.members, shard_index);
+            for node in cluster.peers.member_table.nodes() {
                 self.save_dirty_slices(&shards.rt, (shard_index, node));
-                let up = epoch_change::can_process_hints(members, node);
+                let up = epoch_change::can_process_hints(cluster, node);
                 let target = &mut self.hints[shard_index].targets[node.index()];
                 let event = if up != target.is_up {
                     target.is_up = up;
@@ -343,20 +344,20 @@ impl ReplicaRepair {
     fn on_handoff_result(
         &mut self,
         shards: &mut Shards,
-        members: &mut Membership,
+        cluster: &mut ClusterState,
         pair: (usize, NodeId),
         result: HandoffResult,
     ) {
         match result {
             HandoffResult::Saved(saved) => self.on_saved(&shards.rt, pair, saved),
             HandoffResult::Batch(Err(damaged)) => {
-                self.replace_corrupt_log(members, pair.0, &damaged);
+                self.replace_corrupt_log(&cluster.members, pair.0, &damaged);
                 self.finish_step(shards, pair, Event::Failed);
             }
             HandoffResult::Batch(Ok(hints)) if hints.is_empty() => {
                 self.finish_step(shards, pair, Event::Empty);
             }
-            HandoffResult::Batch(Ok(hints)) => self.on_batch(shards, members, pair, hints),
+            HandoffResult::Batch(Ok(hints)) => self.on_batch(shards, cluster, pair, hints),
             HandoffResult::Page(mut remaining, Err(upto)) => {
                 // If the error does not lead past the current position, end the pass. Otherwise it would never end.
                 let upto = upto.filter(|upto| Some(upto) > remaining.after.as_ref());
@@ -377,7 +378,7 @@ impl ReplicaRepair {
             }
             HandoffResult::Page(remaining, Ok(page)) => {
                 let since = shards.rt.now();
-                let sent = self.send_rows(shards, members, pair, page.rows.iter().collect());
+                let sent = self.send_rows(shards, cluster, pair, page.rows.iter().collect());
                 let in_flight = InFlight::Page { remaining, resume: page.resume, since };
                 self.set_in_flight(shards, pair, sent, in_flight);
             }
@@ -388,15 +389,21 @@ impl ReplicaRepair {
 
     /// Handles a batch that was read from the log. Hints that are too old are dropped, hints for slices that the member
     /// no longer replicates are redirected, and otherwise the batch is sent.
-    fn on_batch(&mut self, shards: &mut Shards, members: &mut Membership, pair: (usize, NodeId), mut hints: Vec<Hint>) {
+    fn on_batch(
+        &mut self,
+        shards: &mut Shards,
+        cluster: &mut ClusterState,
+        pair: (usize, NodeId),
+        mut hints: Vec<Hint>,
+    ) {
         // The hints are sorted by version, with the oldest first.
-        let from = min_hint_version(shards, members);
+        let from = min_hint_version(shards, &cluster.members);
         let expired = hints.partition_point(|hint| hint.entry.version < from);
         if expired > 0 {
             hints.truncate(expired);
-            return self.drop_expired_hints(shards, members, pair, hints);
+            return self.drop_expired_hints(shards, &cluster.members, pair, hints);
         }
-        if self.redirect_hints(shards, members, pair, &mut hints) {
+        if self.redirect_hints(shards, cluster, pair, &mut hints) {
             return self.remove_hints(&shards.rt, pair, hints);
         }
         let since = shards.rt.now();
@@ -408,7 +415,7 @@ impl ReplicaRepair {
                 row.entry.version = version;
             }
         }
-        let sent = self.send_rows(shards, members, pair, rows);
+        let sent = self.send_rows(shards, cluster, pair, rows);
         self.set_in_flight(shards, pair, sent, InFlight::Batch { hints, since });
     }
 
@@ -435,21 +442,21 @@ impl ReplicaRepair {
     fn send_rows(
         &mut self,
         shards: &mut Shards,
-        members: &mut Membership,
+        cluster: &mut ClusterState,
         (shard_index, node): (usize, NodeId),
         rows: Vec<Row<'_>>,
     ) -> bool {
         let target = self.target_mut((shard_index, node));
         target.sent += 1;
         let ticket = HandoffTicket { shard_index, sent: target.sent };
-        if node == members.config.me {
+        if node == cluster.members.config.me {
             let shard = shards.first() + shard_index as u16;
             let rows = rows.iter().map(|row| (shard, *row)).collect();
             return shards.apply_all(rows, PromiseCheck::Ignore, ReplyTo::Repair(ticket)).is_ok();
         }
         let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
         let message = Message::Write { rows: rows.into() };
-        members.peers.send(node, hash, RequestTag::Repair(ticket), &message).is_ok()
+        cluster.peers.send(node, hash, RequestTag::Repair(ticket), &message).is_ok()
     }
 
     /// Handles the result of applying a batch of hints to the local store.
@@ -534,7 +541,7 @@ impl ReplicaRepair {
         let calls = Rc::clone(&self.calls);
         rt.spawn(async move {
             let result = task.await;
-            calls.push(move |core| core.repair.on_handoff_result(core.shards, core.members, pair, result));
+            calls.push(move |core| core.repair.on_handoff_result(core.shards, core.cluster, pair, result));
         });
     }
 }

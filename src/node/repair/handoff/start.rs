@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::ShardHints;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
-use crate::node::peer::membership::Membership;
+use crate::node::core::ClusterState;
 use crate::node::repair::hint_log::{HintLog, Pending};
 use crate::node::shards::Shards;
 use crate::store::OpenError;
@@ -23,18 +23,18 @@ pub(in crate::node) struct OpenedHints {
 impl OpenedHints {
     pub(in crate::node) async fn open(
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         options: &Options,
     ) -> Result<OpenedHints, OpenError> {
-        let present = members.peers.member_table.names();
-        let names = [present, &members.hand_over.removed_members(present)].concat();
+        let present = cluster.peers.member_table.names();
+        let names = [present, &cluster.members.hand_over.removed_members(present)].concat();
         let warn = shards.logger.warnings();
         let (log, mut pending) =
             HintLog::open(&shards.rt, &options.dir, options.shard, options.node_uuid, &names, warn).await?;
         let mut dirty = Slices::NONE;
         let mut are_marks_lost = false;
         for (name, pending) in names.iter().zip(&pending) {
-            if !members.hand_over.has_obsolete_marks(name) {
+            if !cluster.members.hand_over.has_obsolete_marks(name) {
                 dirty.union(&pending.dirty);
                 are_marks_lost |= pending.lost;
             }
@@ -42,7 +42,7 @@ impl OpenedHints {
         log.truncate_targets(present.len());
         log.divide_disk(shards.owners.shards());
         pending.truncate(present.len());
-        Ok(OpenedHints { log, pending, owed: members.hand_over.owed_slices(&dirty, are_marks_lost) })
+        Ok(OpenedHints { log, pending, owed: cluster.members.hand_over.owed_slices(&dirty, are_marks_lost) })
     }
 
     /// Durably records what the shard must send to other members after this start. `has_rows` is true if the shard has
@@ -50,7 +50,7 @@ impl OpenedHints {
     pub(in crate::node) async fn start_handoff(
         self,
         shards: &Shards,
-        members: &Membership,
+        cluster: &ClusterState,
         has_rows: bool,
         written_alone: &Slices,
     ) -> Result<ShardHints, OpenError> {
@@ -58,14 +58,16 @@ impl OpenedHints {
         let mut for_replicas = if has_rows { owed } else { Slices::NONE };
         for_replicas.union(written_alone);
         for (node, pending) in (0..).map(NodeId).zip(&mut pending) {
-            let mut dirty = members.slices_to_send_in_full(node, has_rows);
-            if !members.hand_over.has_obsolete_marks(members.peers.member_table.name(node)) {
+            let mut dirty = cluster.members.slices_to_send_in_full(node, has_rows);
+            if !cluster.members.hand_over.has_obsolete_marks(cluster.peers.member_table.name(node)) {
                 dirty.union(&pending.dirty);
             }
-            if node != members.config.me {
-                dirty.union(&for_replicas.iter().filter(|slice| members.placement.is_replica(*slice, node)).collect());
+            if node != cluster.members.config.me {
+                dirty.union(
+                    &for_replicas.iter().filter(|slice| cluster.members.placement.is_replica(*slice, node)).collect(),
+                );
                 if pending.lost {
-                    dirty.union(&members.shared_slices(node));
+                    dirty.union(&cluster.members.shared_slices(node));
                 }
             }
             // The dirty slices are saved before any member is contacted. Once a member's new data directory is known,
@@ -77,8 +79,8 @@ impl OpenedHints {
             }
         }
         let mut hints = ShardHints::new(log, &pending, shards);
-        hints.drop_obsolete_dirty_slices(members);
-        hints.note_lost_members(members);
+        hints.drop_obsolete_dirty_slices(&cluster.members);
+        hints.note_lost_members(&cluster.peers);
         Ok(hints)
     }
 }
