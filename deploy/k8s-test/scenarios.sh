@@ -10,7 +10,7 @@ cd "$root"
 
 image=$(sed -n 's/^  image: //p' deploy/docker/compose.yaml)
 # The previous release.
-released=27602417
+released=2833beff
 
 # ---- namespaces, volumes and certificates
 

@@ -22,8 +22,6 @@ pub enum Condition {
     /// True if a Paxos round has skipped the plain write with this version, which must then be written again. Only
     /// nodes use this condition, not clients.
     Skipped(Version),
-    /// Marks a proposal in a message between members as a read. It is never true, and no write has it.
-    Read,
 }
 
 impl Condition {
@@ -47,7 +45,6 @@ impl fmt::Display for Condition {
             Condition::Present => f.write_str("present"),
             Condition::Is(version) => version.fmt(f),
             Condition::Skipped(version) => write!(f, "skipped {version}"),
-            Condition::Read => f.write_str("read"),
         }
     }
 }

@@ -52,12 +52,10 @@ pub(crate) const PATH: &str = "/internal/peer";
 pub(crate) const PROTOCOL: &str = "kvpeer/1";
 /// The protocol version of this release.
 pub(crate) const PROTOCOL_VERSION: u16 = 14;
-/// The first protocol version with `AcceptIfNewest`.
-pub(crate) const PROTOCOL_VERSION_FAST_WRITES: u16 = 14;
 /// The oldest protocol version that a node accepts, which is that of the previous release.
-pub(crate) const PROTOCOL_VERSION_MIN: u16 = 12;
+pub(crate) const PROTOCOL_VERSION_MIN: u16 = 14;
 /// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].
-const UPGRADE_ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
+const UPGRADE_ADVICE: &str = "upgrade all members to 0.18.0 first, or stop all nodes and upgrade them together";
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub(crate) const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
@@ -403,7 +401,7 @@ const SHARDS: &str = "X-KV-Shards";
 /// Names the core that opened the connection.
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
-/// Names the sender's protocol version. Release 0.17.0 discards its history if a member leaves this field out.
+/// Names the sender's protocol version.
 pub(crate) const SPEAKS: &str = "X-KV-Speaks";
 const CALL: &str = "X-KV-Call";
 const EPOCH: &str = "X-KV-Epoch";

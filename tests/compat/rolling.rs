@@ -18,14 +18,13 @@ use crate::nodes::{Nodes, deref_to_nodes};
 use crate::process::{Node, command, command_of, has_io_uring, has_room_for_history, scratch};
 use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, wait_until};
 
-mod default_level;
 mod groups;
 mod refill;
 mod refusal;
 mod transactions;
 
-/// The commit of the previous release, 0.17.0. `.ci/steps` and `tests/scripts/released.sh` read this line.
-const PREVIOUS_RELEASE: &str = "27602417";
+/// The commit of the previous release, 0.18.0. `.ci/steps` and `tests/scripts/released.sh` read this line.
+const PREVIOUS_RELEASE: &str = "2833beff";
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
 const REQUESTS_PER_STEP: u64 = 200;
 /// The number of keys that are written at the start and never changed.

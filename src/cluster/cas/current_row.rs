@@ -69,7 +69,6 @@ impl<'a> CurrentRow<'a> {
             Condition::Absent => !self.is_present(),
             Condition::Present => self.is_present(),
             Condition::Is(version) => self.lineage.first == version,
-            Condition::Read => false,
         };
         match effect {
             Effect::KeepValue if !self.is_present() => Err(Rejection::NoValue),

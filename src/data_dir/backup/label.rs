@@ -90,7 +90,7 @@ pub(crate) struct Restored {
     format: u32,
     /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
     topology: String,
-    /// The token names, as in `MEMBERS`. Versions up to 0.11.0 would ignore the whole file if `topology` had them.
+    /// The token names, as in `MEMBERS`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     places: String,
     pub replication: Option<RecordedReplication>,

@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn only_other_tokens_give_another_number_even_during_a_rotation() {
-        let of_older_release = json!({});
-        let mut members = [report("ab", b"same"), report("ba", b"other"), of_older_release, report("b", b"same")];
+        let without_hashes = json!({});
+        let mut members = [report("ab", b"same"), report("ba", b"other"), without_hashes, report("b", b"same")];
         replace_hashes(&mut members);
         assert_eq!(json!(members), json!([{"token_set": 1}, {"token_set": 2}, {}, {"token_set": 1}]));
     }

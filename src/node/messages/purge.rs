@@ -63,8 +63,8 @@ pub(crate) enum Reason {
     OlderVersion,
 }
 
-/// What a member reports to the others, as the field `purge` of its status. The names of the fields must not change:
-/// release 0.17.0 purges tombstones by age alone if it cannot parse them.
+/// What a member reports to the others, as the field `purge` of its status. The names of the fields must not change,
+/// because members of the previous release read them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PurgeReport {
     /// False with `REPAIR_INTERVAL=0s`.

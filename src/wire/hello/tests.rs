@@ -107,10 +107,10 @@ fn an_rpc_names_its_separator_and_omits_the_fields_that_have_their_defaults() {
 #[test]
 fn only_versions_before_the_previous_release_are_refused() {
     let check = |protocol_version| Hello { protocol_version, ..initiator() }.check_version();
-    assert_eq!([12, 13, 14].map(check), [Ok(()), Ok(()), Ok(())]);
-    let refusal = "b:8081 cannot work with the older release of a:8081: upgrade all members to 0.17.0 first, or stop all \
+    assert_eq!([14, 15].map(check), [Ok(()), Ok(())]);
+    let refusal = "b:8081 cannot work with the older release of a:8081: upgrade all members to 0.18.0 first, or stop all \
                    nodes and upgrade them together";
-    assert_eq!(check(11), Err(refusal.to_owned()));
+    assert_eq!(check(13), Err(refusal.to_owned()));
     // Release 0.1.0 sends neither of these fields.
     let head = link_request(initiator()).head("b:8081");
     let oldest = fields(&head).into_iter().filter(|(name, _)| ![SPEAKS, DIALLER].contains(name));

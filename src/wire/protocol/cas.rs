@@ -1,5 +1,5 @@
 //! Pure. The encoding of a proposal that is forwarded to the proposer of its key, and of the verdict. A read has the
-//! kind 14, and every other proposal 2c. Release 0.17.0 also uses 14 for a write with the flags 0 and REPLACE.
+//! kind 14, and every other proposal 2c.
 //!
 //! ```text
 //! 14 Cas  condition, needed u16, entry, key      92 CasResult  written u8, version; or Got
@@ -16,8 +16,9 @@
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
 //!
-//! Every command has the fields of a conditional write. A read has the condition NEVER, and the rest ANY. The entry
-//! is a tombstone if the command has none, but an empty text for a lock that adds data. `needed` is 0 for a majority.
+//! Every command has the fields of a conditional write. A read or a peek has the condition NEVER, and the others that
+//! are not writes have ANY. The entry is a tombstone if the command has none, but an empty text for a lock that adds
+//! data. `needed` is 0 for a majority.
 
 use std::num::NonZeroU64;
 
@@ -31,7 +32,7 @@ use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
 
-pub(super) const REPLACE: u8 = 0x14;
+pub(super) const READ: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
 pub(super) const VERDICT: u8 = 0x92;
 pub(super) const INTEGER: u8 = 0xac;
@@ -46,71 +47,76 @@ const STEP: u8 = 5;
 const MEASURE: u8 = 6;
 const EXPIRE: u8 = 7;
 
+/// The byte that a read or a peek has in place of a condition.
+const NEVER: u8 = 5;
+
 /// The entry of a command that has none.
 pub(crate) const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
     match &proposal.command {
-        Command::Read => REPLACE,
+        Command::Read => READ,
         Command::Write(_) | Command::Peek | Command::Measure | Command::Expire(_) | Command::Step(..) => UPDATE,
     }
 }
 
 pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
     let (condition, entry) = match &proposal.command {
-        Command::Read => (Condition::Read, NO_ENTRY),
+        Command::Read => (None, NO_ENTRY),
         Command::Peek => {
             out.extend([0, PEEK]);
-            (Condition::Read, NO_ENTRY)
+            (None, NO_ENTRY)
         }
         Command::Measure => {
             out.extend([0, MEASURE]);
-            (Condition::Any, NO_ENTRY)
+            (Some(Condition::Any), NO_ENTRY)
         }
         Command::Expire(version) => {
             out.extend([0, EXPIRE]);
             put_version(out, *version);
-            (Condition::Any, NO_ENTRY)
+            (Some(Condition::Any), NO_ENTRY)
         }
         Command::Write(write) => {
             let flag = |is_set, bit| if is_set { bit } else { 0 };
             out.push(flag(write.if_present, IF_PRESENT) | flag(write.wants_expiry, WANTS_EXPIRY));
             put_effect(out, write.effect);
-            (write.condition, write.change)
+            (Some(write.condition), write.change)
         }
         Command::Step(step, id) => {
             let (number, entry) = encode_step(step);
             out.extend([0, STEP, number]);
             id.put(out);
-            (Condition::Any, entry)
+            (Some(Condition::Any), entry)
         }
     };
-    put_condition(out, condition);
+    match condition {
+        Some(condition) => put_condition(out, condition),
+        None => out.push(NEVER),
+    }
     out.extend(encode_needed(proposal.needed).to_le_bytes());
     put_entry(out, &entry);
 }
 
 pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Proposal<Entry<'a>>, Malformed> {
-    if kind == REPLACE {
-        let (condition, needed, entry) = read_common_fields(cursor)?;
-        let is_read = condition == Condition::Read && entry == NO_ENTRY;
-        let command = if is_read { Command::Read } else { Command::Write(ConditionalWrite::replace(condition, entry)) };
-        return Ok(Proposal { command, needed });
+    if kind == READ {
+        return read_without_condition(Command::Read, cursor);
     }
     let flags = read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?;
     match cursor.u8()? {
-        PEEK => read_without_entry(Command::Peek, cursor),
+        PEEK => read_without_condition(Command::Peek, cursor),
         MEASURE => read_without_entry(Command::Measure, cursor),
         EXPIRE => read_without_entry(Command::Expire(read_version(cursor)?), cursor),
         STEP => {
             let number = cursor.u8()?;
             let id = TransactionId::read(cursor)?;
-            let (_, needed, entry) = read_common_fields(cursor)?;
+            read_condition(cursor)?;
+            let (needed, entry) = read_needed_and_entry(cursor)?;
             Ok(Proposal { command: Command::Step(decode_step(number, entry)?, id), needed })
         }
         number => {
             let effect = read_effect(number, cursor)?;
-            let (condition, needed, change) = read_common_fields(cursor)?;
+            let condition = read_condition(cursor)?;
+            let (needed, change) = read_needed_and_entry(cursor)?;
             let if_present = flags & IF_PRESENT != 0;
             let wants_expiry = flags & WANTS_EXPIRY != 0;
             let write = ConditionalWrite { condition, if_present, effect, wants_expiry, change };
@@ -119,20 +125,28 @@ pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Pro
     }
 }
 
-/// Reads the rest of a proposal whose command has neither a condition nor an entry.
-fn read_without_entry<E>(command: Command<E>, cursor: &mut Cursor<'_>) -> Result<Proposal<E>, Malformed> {
-    let (_, needed, _) = read_common_fields(cursor)?;
+/// Reads the rest of a read or a peek.
+fn read_without_condition<E>(command: Command<E>, cursor: &mut Cursor<'_>) -> Result<Proposal<E>, Malformed> {
+    if cursor.u8()? != NEVER {
+        return Err(Malformed);
+    }
+    let (needed, _) = read_needed_and_entry(cursor)?;
     Ok(Proposal { command, needed })
 }
 
-/// Reads the fields that both kinds of proposal have.
-fn read_common_fields<'a>(cursor: &mut Cursor<'a>) -> Result<(Condition, Needed, Entry<'a>), Malformed> {
-    let condition = read_condition(cursor)?;
+/// Reads the rest of a proposal whose command has the condition ANY and no entry.
+fn read_without_entry<E>(command: Command<E>, cursor: &mut Cursor<'_>) -> Result<Proposal<E>, Malformed> {
+    read_condition(cursor)?;
+    let (needed, _) = read_needed_and_entry(cursor)?;
+    Ok(Proposal { command, needed })
+}
+
+fn read_needed_and_entry<'a>(cursor: &mut Cursor<'a>) -> Result<(Needed, Entry<'a>), Malformed> {
     let needed = match cursor.u16()? {
         0 => Needed::Majority,
         count => Needed::AtLeast(count),
     };
-    Ok((condition, needed, read_entry(cursor)?.ok_or(Malformed)?))
+    Ok((needed, read_entry(cursor)?.ok_or(Malformed)?))
 }
 
 pub(crate) fn encode_needed(needed: Needed) -> u16 {
@@ -199,7 +213,6 @@ fn put_condition(out: &mut Vec<u8>, condition: Condition) {
         Condition::Present => 2,
         Condition::Is(_) => 3,
         Condition::Skipped(_) => 4,
-        Condition::Read => 5,
     });
     if let Condition::Is(version) | Condition::Skipped(version) = condition {
         put_version(out, version);
@@ -214,7 +227,6 @@ fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
         // A client may name a version that no clock can have assigned, so this version is not validated.
         3 => Condition::Is(cursor.version()?),
         4 => Condition::Skipped(read_version(cursor)?),
-        5 => Condition::Read,
         _ => return Err(Malformed),
     })
 }
@@ -307,7 +319,7 @@ mod tests {
         };
         // The condition ANY, 2 replicas, a tombstone and the key.
         let plain = b"\0\x02\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\x01k".to_vec();
-        assert_eq!(Message::read(0x14, &plain), Ok(cas(Effect::Replace, false)));
+        assert_eq!(Message::read(0x14, &plain), Err(Malformed), "only a read has this kind");
         let written = body_of(result(Ok(Output::None)));
         let unmet = body_of(rejected(Rejection::ConditionFalse));
         let by = -1;

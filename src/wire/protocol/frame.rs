@@ -333,10 +333,7 @@ mod tests {
         let golden = golden::blocks(GOLDEN);
         assert_eq!(golden.len(), samples::all().len());
         for (at, ((title, bytes), message)) in golden.iter().zip(samples::all()).enumerate() {
-            // The file has scans and conditional writes in the older kinds that 0.17.0 sends, which are only received.
-            if !matches!(message, Message::Scan(_) | Message::Paxos(PaxosMessage::Cas { .. })) {
-                assert_eq!(&framed(at, &message), bytes, "{title}");
-            }
+            assert_eq!(&framed(at, &message), bytes, "{title}");
             let id = id_at(at);
             let frame = Frame { id, message };
             assert_eq!(next(bytes), Ok(Some((frame, bytes.len()))), "{title}");

@@ -5,7 +5,7 @@
 //! 01 Ping                                     81 Pong     wall_ms u64, flags u8, [slices 512]
 //! 02 Write  rows                              82 Written
 //! 03 Read   flags u8, key                     83 Refused  why u8
-//! 04, 07 Scan: see `scan`                     84 Got      one entry, or the state ABSENT alone
+//! 07 Scan: see `scan`                         84 Got      one entry, or the state ABSENT alone
 //! 05 Proof  mac 32                            85 Digest   version, sum u32
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
@@ -44,7 +44,7 @@ pub(crate) mod watch;
 use self::epochs::EpochMessage;
 use self::moving::{MoveRequest, PullStatus};
 use self::paxos::PaxosMessage;
-use self::scan::{SCAN, SCAN_WITH_OPTIONS, Scan};
+use self::scan::{SCAN, Scan};
 use self::watch::WatchMessage;
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
@@ -236,7 +236,7 @@ impl<'a> Message<'a> {
             Message::Ping => PING,
             Message::Write { .. } => WRITE,
             Message::Read { .. } => READ,
-            Message::Scan(_) => SCAN_WITH_OPTIONS,
+            Message::Scan(_) => SCAN,
             Message::Proof { .. } => PROOF,
             Message::Pong { .. } => PONG,
             Message::Written => WRITTEN,
@@ -330,7 +330,7 @@ impl<'a> Message<'a> {
                 let key = read_key(cursor)?;
                 Message::Read { key, digest_only }.ending_at(cursor)
             }
-            SCAN | SCAN_WITH_OPTIONS => Message::Scan(Scan::read(kind, cursor)?).ending_at(cursor),
+            SCAN => Message::Scan(Scan::read(cursor)?).ending_at(cursor),
             PROOF => {
                 let mac = read_array(cursor)?;
                 Message::Proof { mac }.ending_at(cursor)

@@ -167,7 +167,7 @@ impl<'a> PaxosMessage<'a> {
                 key: read_key(cursor)?,
             })
             .ending_at(cursor),
-            cas::REPLACE | cas::UPDATE => {
+            cas::READ | cas::UPDATE => {
                 let proposal = cas::read_proposal(kind, cursor)?;
                 let key = read_key(cursor)?;
                 Message::Paxos(Self::Cas { key, proposal }).ending_at(cursor)

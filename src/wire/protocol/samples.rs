@@ -142,19 +142,14 @@ fn paxos_messages() -> Vec<Message<'static>> {
         PaxosMessage::Preempted { by: five },
         PaxosMessage::CasResult(Verdict::written(five)),
     ];
-    let conditions = [
-        Condition::Any,
-        Condition::Absent,
-        Condition::Present,
-        Condition::Is(five),
-        Condition::Skipped(five),
-        Condition::Read,
-    ];
+    let conditions =
+        [Condition::Any, Condition::Absent, Condition::Present, Condition::Is(five), Condition::Skipped(five)];
     let decides = conditions.map(|condition| PaxosMessage::Cas {
         key,
         proposal: Proposal::replace(condition, 2, row(key, 0, live(b"xy", true)).entry),
     });
-    let messages = messages.into_iter().chain(decides).map(Message::Paxos);
+    let read = PaxosMessage::Cas { key, proposal: Proposal { command: Command::Read, needed: Needed::AtLeast(2) } };
+    let messages = messages.into_iter().chain(decides).chain([read]).map(Message::Paxos);
     messages.chain([Message::Refused { why: RefusalReason::Contended }]).collect()
 }
 
@@ -255,10 +250,6 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
                 }),
                 needed: Needed::AtLeast(2),
             },
-        }),
-        Message::Paxos(PaxosMessage::Cas {
-            key: b"k",
-            proposal: Proposal { command: Command::Read, needed: Needed::Majority },
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::Paxos(PaxosMessage::AcceptIfNewest { row: rows()[0] }),

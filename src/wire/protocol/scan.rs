@@ -1,7 +1,6 @@
 //! Pure. The request for one page of a scan.
 //!
 //! ```text
-//! 04 Scan  range             only received: 0.17.0 sends it for the default options
 //! 07 Scan  options, range
 //!
 //! range   = flags u8, shard u16, rows_max u32, [from], [after], [to], [slices 512]
@@ -46,8 +45,7 @@ pub(crate) struct ScanOptions {
     pub past: Option<PastView>,
 }
 
-pub(super) const SCAN: u8 = 0x04;
-pub(super) const SCAN_WITH_OPTIONS: u8 = 0x07;
+pub(super) const SCAN: u8 = 0x07;
 
 const FROM: u8 = 1;
 const AFTER: u8 = 2;
@@ -97,8 +95,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Scan<'a>, Malformed> {
-        let options = if kind == SCAN { ScanOptions::default() } else { read_options(cursor)? };
+    pub(super) fn read(cursor: &mut Cursor<'a>) -> Result<Scan<'a>, Malformed> {
+        let options = read_options(cursor)?;
         let flags = read_flags(cursor, FROM | AFTER | TO | SLICES)?;
         Ok(Scan {
             shard: cursor.u16()?,

@@ -33,8 +33,7 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     let Ok(message) = Message::read(kind, bytes) else {
         return false;
     };
-    let is_sent_as_newer_kind = [SCAN, cas::REPLACE].contains(&kind);
-    assert!(message.kind() == kind || is_sent_as_newer_kind, "{context}");
+    assert_eq!(message.kind(), kind, "{context}");
     let again = body(&message);
     assert_eq!(Message::read(message.kind(), &again), Ok(message.clone()), "{context}");
     if let Message::Write { rows, .. } | Message::Page { rows, .. } = message {
@@ -51,8 +50,6 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
 #[test]
 fn every_kind_round_trips_and_every_kind_has_a_sample() {
     let mut sampled = [false; 256];
-    // This kind is only received, and the golden file has samples of it.
-    sampled[usize::from(SCAN)] = true;
     for message in samples::all().into_iter().chain(samples::without_golden_bytes()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
@@ -215,7 +212,7 @@ fn keys_values_and_bounds_keep_their_limits() {
 
 #[test]
 fn unknown_flags_and_states_are_rejected() {
-    for (kind, known) in [(READ, 1), (SCAN_WITH_OPTIONS, 31), (PAGE, 1)] {
+    for (kind, known) in [(READ, 1), (SCAN, 31), (PAGE, 1)] {
         let sample = samples::all().into_iter().find(|message| message.kind() == kind);
         let mut bytes = body(&sample.unwrap());
         bytes[0] |= known + 1;

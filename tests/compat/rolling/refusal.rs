@@ -1,6 +1,6 @@
-//! A cluster of 0.16.0, one of whose members is started with the current program although it has skipped a release.
+//! A cluster of 0.17.0, one of whose members is started with the current program although it has skipped a release.
 //!
-//! These tests run only where `tests/scripts/released.sh 21807131` has built that program.
+//! These tests run only where `tests/scripts/released.sh 27602417` has built that program.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,12 @@ use super::{MixedCluster, previous_release, released};
 use crate::process::has_room_for_history;
 use crate::three_nodes::{get, put, wait_for_health, wait_for_log, wait_until};
 
-const RELEASE_0_16: &str = "21807131";
-const ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
+const RELEASE_0_17: &str = "27602417";
+const ADVICE: &str = "upgrade all members to 0.18.0 first, or stop all nodes and upgrade them together";
 
-/// Returns the programs of 0.16.0 and of the previous release.
+/// Returns the programs of 0.17.0 and of the previous release.
 fn programs() -> Option<(PathBuf, PathBuf)> {
-    released(RELEASE_0_16).zip(previous_release()).filter(|_| has_room_for_history())
+    released(RELEASE_0_17).zip(previous_release()).filter(|_| has_room_for_history())
 }
 
 /// Starts node 0 of an old cluster with the current program. Each side has a write that the other lacks.

@@ -37,7 +37,7 @@ def heads(*clocks):
 
 
 def scan(flags, *rest):
-    return bytes([flags]) + struct.pack("<HI", 258, 256) + b"".join(rest)
+    return bytes([0, flags]) + struct.pack("<HI", 258, 256) + b"".join(rest)
 
 
 four = [
@@ -63,11 +63,11 @@ messages = [
     ("Write four rows", 0x02, rows(*four)),
     ("Read user:1001", 0x03, b"\x00" + text(b"user:1001")),
     ("Read the digest of a zero byte", 0x03, b"\x01" + text(b"\x00")),
-    ("Scan all of shard 258", 0x04, scan(0)),
-    ("Scan from the empty key", 0x04, scan(1, text(b""))),
-    ("Scan after m", 0x04, scan(2, text(b"m"))),
-    ("Scan to z", 0x04, scan(4, text(b"z"))),
-    ("Scan with all ends and slices", 0x04, scan(15, text(b"a"), text(b"m\xff"), text(b"z"), bytes(slices))),
+    ("Scan all of shard 258", 0x07, scan(0)),
+    ("Scan from the empty key", 0x07, scan(1, text(b""))),
+    ("Scan after m", 0x07, scan(2, text(b"m"))),
+    ("Scan to z", 0x07, scan(4, text(b"z"))),
+    ("Scan with all ends and slices", 0x07, scan(15, text(b"a"), text(b"m\xff"), text(b"z"), bytes(slices))),
     ("Proof", 0x05, bytes(range(32))),
     ("Compare from the first key", 0x06, compare(b"\x00")),
     ("Compare after m", 0x06, compare(b"\x01" + text(b"m"))),
@@ -100,9 +100,11 @@ messages += [
     ("Outbid", 0x91, version(5)),
     ("Verdict: done", 0x92, b"\x01" + version(5)),
 ]
-for code, name in enumerate("ANY ABSENT PRESENT IS MISSED NEVER".split()):
+for code, name in enumerate("ANY ABSENT PRESENT IS MISSED".split()):
     condition = bytes([code]) + (version(5) if name in ("IS", "MISSED") else b"")
-    messages.append((f"Decide: {name}", 0x14, condition + struct.pack("<H", 2) + live(0, b"xy", True) + text(b"a")))
+    write = condition + struct.pack("<H", 2) + live(0, b"xy", True) + text(b"a")
+    messages.append((f"Decide: {name}", 0x2C, b"\x00\x00" + write))
+messages.append(("Decide: a read", 0x14, b"\x05" + struct.pack("<H", 2) + bytes(13) + text(b"a")))
 messages.append(("Refused: Contended", 0x83, b"\x08"))
 messages += [
     ("Tell", 0x18, b""),

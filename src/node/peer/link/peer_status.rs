@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::{PROTOCOL_VERSION_FAST_WRITES, describe_too_old};
+use crate::wire::hello::describe_too_old;
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -38,10 +38,9 @@ impl Peers {
         self.detector.on_ping(now, node);
     }
 
-    /// True if a peer knows `AcceptIfNewest`, and one for this key would go straight to the core that can judge it.
+    /// True if an `AcceptIfNewest` for this key would go straight to the peer's core that can judge it.
     pub(crate) fn takes_fast_write(&self, node: NodeId, hash: PlacementHash) -> bool {
-        let peer = &self.peers[node.index()];
-        peer.protocol_version >= PROTOCOL_VERSION_FAST_WRITES && peer.reaches_owner_of(hash)
+        self.peers[node.index()].reaches_owner_of(hash)
     }
 
     /// True if a peer has sent nothing for a moment although it was pinged.

@@ -26,7 +26,7 @@ use crate::rt::Rt;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "EPOCH";
-/// The newest format of the file. It is written only while the epoch, or a vote, has replicas per zone.
+/// The format in which the file is written. Format 1 has the same layout.
 const FORMAT: u32 = 2;
 
 /// The content of the file `EPOCH`.
@@ -82,9 +82,7 @@ impl EpochFile {
 
     /// Replaces the file, and then raises the format of `NODE` and its backup if necessary.
     pub(crate) async fn write(&self, rt: &Rt, dir: &Path) -> io::Result<()> {
-        let accepted = self.vote.1.accepted.iter().map(|(_, epoch)| epoch);
-        let has_zone_replicas = accepted.chain(&self.epoch).any(Epoch::has_zone_replicas);
-        let mut content = EpochFile { format: if has_zone_replicas { FORMAT } else { 1 }, ..self.clone() };
+        let mut content = EpochFile { format: FORMAT, ..self.clone() };
         if bugs::is_active(Bug::VoteForgotten) {
             content.vote = Default::default();
         }
@@ -95,7 +93,7 @@ impl EpochFile {
     /// Returns the content after a `-reform` has discarded the cluster with the id `cluster_id`.
     pub(crate) fn reformed(&self, cluster_id: u64) -> EpochFile {
         let salt = xxhash_rust::xxh3::xxh3_64(&cluster_id.to_le_bytes());
-        EpochFile { format: self.format, salt, is_reformed: true, ..EpochFile::default() }
+        EpochFile { salt, is_reformed: true, ..EpochFile::default() }
     }
 
     /// Returns the number of the stored epoch, or 0 if there is none.

@@ -2,19 +2,15 @@
 //! replica is still waiting for.
 //!
 //! ```text
-//! {"format":1,"members":{"a:8081":"9f86d081884c7d659a2feaa0c55ad015","b:8081":"18c7.."},
+//! {"format":3,"members":{"a:8081":"9f86d081884c7d659a2feaa0c55ad015","b:8081":"18c7.."},
 //!  "me":"c:8081","topology":"members=a:8081,b:8081,c:8081;zones=,,;n=3;vnodes=10",
-//!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"],
-//!  "speaks":{"a:8081":12,"b:8081":12}}\n                          on one line; the last four only if not empty
+//!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"]}\n   on one line; the last three only if not empty
 //! crc32:1a2b3c4d\n                                                see base/checksummed.rs
 //! ```
 //!
 //! The members and the missing slices are in one file because they must change together. A member that is listed, and
 //! has nothing to send, is never waited for again (`cluster::bootstrap`). A member is therefore left out until it has
 //! reported whether it has rows to send.
-//!
-//! `speaks` gives every member the oldest accepted protocol version, because only a handshake shows a member's present
-//! one. Release 0.17.0 discards its history if it finds a lower number or none.
 //!
 //! `topology` is the member list of the last start. A different list moves slices to other replicas
 //! (`cluster::rebalance`). The slices to send are durably marked as dirty before this file gets the new list, so an
@@ -39,7 +35,6 @@ use crate::cluster::ring::Topology;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
 use crate::rt::Rt;
-use crate::wire::hello::PROTOCOL_VERSION_MIN;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "MEMBERS";
@@ -47,10 +42,8 @@ pub(crate) const FILE: &str = "MEMBERS";
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
 /// The beginning of the error message for a member list that would return outdated rows to use.
 pub(crate) const OUTDATED_ROWS: &str = "these settings could bring deleted keys back";
-/// The newest format of the file. It is written only for a list with replicas per zone.
+/// The format in which the file is written. Earlier formats have the same layout.
 pub(crate) const FORMAT: u32 = 3;
-/// The format for a list in which a member has another token name than its own.
-const FORMAT_WITH_PLACES: u32 = 2;
 
 /// The content of the file `MEMBERS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,8 +69,6 @@ pub(crate) struct MembersFile {
     pub decided: bool,
     /// The names of the members whose data directories were accepted as replacements for earlier ones.
     pub replaced: BTreeSet<String>,
-    /// True if the file was read with a lower protocol version for some member than it would be written with.
-    pub has_old_versions: bool,
     pub leftovers: Leftovers,
     /// The last confirmed list, while that of the last start is unconfirmed.
     pub confirmed: Option<ConfirmedList>,
@@ -131,9 +122,6 @@ struct MembersJson {
     fresh: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     replaced: BTreeSet<String>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[serde(rename = "speaks")]
-    protocol_versions: BTreeMap<String, u16>,
     #[serde(default, skip_serializing_if = "Leftovers::is_empty")]
     leftovers: Leftovers,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -200,13 +188,7 @@ impl MembersFile {
             None => Default::default(),
         };
         checksummed::encode(&MembersJson {
-            format: if topology.contains(";replicas=") {
-                FORMAT
-            } else if topology.contains(";places=") {
-                FORMAT_WITH_PLACES
-            } else {
-                1
-            },
+            format: FORMAT,
             me,
             topology,
             members: members.map(|(name, node)| (name.to_owned(), format!("{node:032x}"))).collect(),
@@ -216,11 +198,6 @@ impl MembersFile {
             decided: self.decided,
             group_separator: None,
             fresh: self.fresh,
-            protocol_versions: self
-                .identities
-                .iter()
-                .map(|(name, _)| (name.to_owned(), PROTOCOL_VERSION_MIN))
-                .collect(),
             replaced: self.replaced.clone(),
             leftovers: self.leftovers.clone(),
             confirmed: self.confirmed.clone(),
@@ -234,8 +211,6 @@ impl MembersFile {
 
     fn decode(bytes: &[u8]) -> Result<MembersFile, InvalidFile> {
         let json: MembersJson = checksummed::decode(bytes, FORMAT)?;
-        let is_old = |name| json.protocol_versions.get(name).is_none_or(|version| *version < PROTOCOL_VERSION_MIN);
-        let has_old_versions = json.members.keys().any(is_old);
         let mut identities = Identities::default();
         for (name, node) in json.members {
             let node = u128::from_str_radix(&node, 16).map_err(InvalidFile::damaged)?;
@@ -265,7 +240,6 @@ impl MembersFile {
             ran_alone: json.ran_alone,
             awaits_all: json.awaits_all,
             moving: json.moving,
-            has_old_versions,
         })
     }
 
@@ -288,13 +262,13 @@ mod tests {
         let bytes = stored.encode();
         assert_eq!(
             String::from_utf8_lossy(&bytes),
-            "{\"format\":1,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
-             \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"},\"speaks\":{\"a:8081\":12,\"b:8081\":12}}\ncrc32:061fcbea\n"
+            "{\"format\":3,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
+             \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"}}\ncrc32:953288ec\n"
         );
         assert_eq!(MembersFile::decode(&bytes), Ok(stored.clone()));
-        let without_versions = b"{\"format\":1,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
-                                 \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"}}\ncrc32:8485237a\n";
-        assert_eq!(MembersFile::decode(without_versions), Ok(MembersFile { has_old_versions: true, ..stored.clone() }));
+        let of_older_release = b"{\"format\":1,\"members\":{\"a:8081\":\"00000000000000000000000000000001\",\
+            \"b:8081\":\"9f86d081884c7d659a2feaa0c55ad015\"},\"speaks\":{\"a:8081\":12,\"b:8081\":12}}\ncrc32:061fcbea\n";
+        assert_eq!(MembersFile::decode(of_older_release), Ok(stored.clone()));
         assert!(MembersFile::decode(&bytes[1..]).is_err());
         stored.fresh = true;
         stored.replaced.insert("c:8081".to_owned());

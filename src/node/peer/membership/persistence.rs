@@ -121,7 +121,7 @@ impl Membership {
         let now = (self.config.topology.clone(), self.own_name());
         self.members_file_changed = stored.last_start.as_ref() != Some(&now);
         self.serving.is_list_confirmed = !self.members_file_changed && !stored.unconfirmed;
-        self.members_file_changed |= stored.ran_alone || stored.has_old_versions;
+        self.members_file_changed |= stored.ran_alone;
         let fingerprint = |fields: &str| KeyHash::of(fields.as_bytes()).fingerprint();
         self.list_change.list = fingerprint(&config.topology.fields());
         self.list_change.confirmed_list = self.confirmed.as_ref().map(|list| fingerprint(&list.topology));
@@ -240,7 +240,6 @@ impl Membership {
             fresh: bootstrap.is_fresh(),
             unconfirmed: !serving.is_list_confirmed,
             decided: false,
-            has_old_versions: false,
             replaced: known.replaced.clone(),
             leftovers: hand_over.leftovers().clone(),
             confirmed: confirmed.clone().filter(|_| !serving.is_list_confirmed),

@@ -192,7 +192,6 @@ impl Streaming {
             let response = self.calls.call(move |(_, parts)| parts.cluster.peers.ask_shard(node, request)).await;
             let status = match response.await {
                 PeerResponse::PullStatus(status) => status,
-                PeerResponse::Refused(RefusalReason::Unsupported) => PullStatus::Declined(Vec::new()),
                 // The receiver has yet to raise its fence.
                 PeerResponse::Refused(RefusalReason::Busy) => PullStatus::Pulling(Vec::new()),
                 PeerResponse::Refused(why) => return Err(format!("{name} refuses rows: {why:?}")),

@@ -2,11 +2,10 @@
 //! a node's handshakes. Like an old release, that node still accepts the others.
 
 use super::*;
-use crate::base::checksummed;
 use crate::rt::sim::net::Rewrite;
 use crate::wire::hello::PROTOCOL_VERSION_MIN;
 
-const ADVICE: &str = "upgrade all members to 0.17.0 first, or stop all nodes and upgrade them together";
+const ADVICE: &str = "upgrade all members to 0.18.0 first, or stop all nodes and upgrade them together";
 
 fn version_field(version: u16) -> String {
     format!("X-KV-Speaks: {version}\r\n")
@@ -23,10 +22,10 @@ fn boot_as(cluster: &TestCluster, node: u16, version: u16) {
 #[test]
 fn an_old_member_gets_403_and_the_advice_whatever_else_is_wrong_with_it() {
     let cluster = TestCluster::running(1);
-    let old = handshake_request(&cluster).replace(&version_field(PROTOCOL_VERSION), &version_field(11));
+    let old = handshake_request(&cluster).replace(&version_field(PROTOCOL_VERSION), &version_field(13));
     let with_other_directory = old.replace(&uuid(101), &uuid(7));
     let with_other_topology = old.replace("X-KV-Topology: ", "X-KV-Topology: 0000000000000007\r\nX-Before: ");
-    let without_version = old.replace(&version_field(11), "");
+    let without_version = old.replace(&version_field(13), "");
     for request in [old, with_other_directory, with_other_topology, without_version] {
         let response = cluster.request(A, &request);
         assert!(response.starts_with("403 ") && response.contains(ADVICE), "{response}");
@@ -77,33 +76,4 @@ fn a_node_serves_no_data_while_old_members_outnumber_it() {
     assert!(refusal.starts_with(r#"503 {"error":"upgrading""#), "{refusal}");
     boot_as(&cluster, B, PROTOCOL_VERSION);
     cluster.expect(A, "GET /kv/k", "", "200 1");
-}
-
-#[test]
-fn stored_versions_refuse_nobody_and_are_raised() {
-    let cluster = with_majorities(1).started();
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.nodes().for_each(|node| cluster.stop(node));
-    let current = cluster.file(A, "MEMBERS");
-    assert!(current.contains(r#""speaks":{"b:1":12,"c:1":12}"#), "{current}");
-    let mut json: serde_json::Value = serde_json::from_str(current.lines().next().unwrap()).unwrap();
-    json["speaks"] = serde_json::json!({"b:1": 6});
-    cluster.world.disk(ip_of(A)).write(&PathBuf::from("/data/MEMBERS"), &checksummed::encode(&json));
-    cluster.boot(A);
-    cluster.world.run_for(SETTLE_TIME);
-    assert_eq!(cluster.file(A, "MEMBERS"), current);
-    cluster.started().expect(A, "POST /incr?key=k&w=3", "", "200 1");
-}
-
-#[test]
-fn a_member_of_the_previous_release_gets_no_fast_write() {
-    let cluster = with_majorities(0).started();
-    for (version, fast_writes) in [(PROTOCOL_VERSION_MIN, 0), (PROTOCOL_VERSION, 1), (PROTOCOL_VERSION_MIN, 1)] {
-        boot_as(&cluster, C, version);
-        // The read opens the links to the cores that own the key.
-        cluster.request(A, &get("/kv/k?r=3"));
-        cluster.world.run_for(SETTLE_TIME);
-        cluster.expect(A, "PUT /kv/k?w=3", "1", "200");
-        assert_eq!(cluster.metric(A, "fast_writes"), fast_writes);
-    }
 }

@@ -4,13 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::json;
-
 use super::membership::{Files, KEYS};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::checksummed;
 use crate::base::test_size::seeds;
 use crate::node::tests::client::{get, post};
 use crate::rt::sim::disk::Fault;
@@ -146,13 +143,12 @@ fn a_rolled_back_directory_serves_without_its_clock_file_or_other_replicas() {
 }
 
 #[test]
-fn a_downgrade_is_no_rollback_and_a_later_rollback_is_detected() {
+fn a_removed_clock_file_is_no_rollback_and_a_later_rollback_is_detected() {
     let cluster = TestCluster::running(0);
     cluster.world.run_for(SETTLE_TIME);
     cluster.stop(C);
-    // An older release writes the file without a generation, while A and B still remember one.
-    let older_file = checksummed::encode(&json!({"format": 1, "ceiling_ms": 0}));
-    cluster.world.disk(ip_of(C)).write(Path::new("/data/CLOCK"), &older_file);
+    // The generation of C begins again, while A and B still remember a later one.
+    assert!(cluster.world.disk(ip_of(C)).remove(Path::new("/data/CLOCK")));
     cluster.boot(C);
     (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
     let old = take_stale_snapshot(&cluster, true);

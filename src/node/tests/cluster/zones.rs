@@ -268,7 +268,6 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
 
     sites.change(r#"{"set":{"replicas":"east:3,west:3"}}"#);
     sites.assert_answers(4, &get("/cluster"), 200, r#""replicas":"east:3,west:3""#);
-    assert!(sites.file(0, "EPOCH").starts_with(r#"{"format":2"#));
     refuses(r#"{"set":{"replicas":"west:3,east:3"}}"#, 409, "that is so already");
     refuses(r#"{"remove":["n5:1"]}"#, 409, "with 2 members in the zone west");
     refuses(r#"{"set":{"zone:n5:1":"east"}}"#, 409, "with 2 members in the zone west");
@@ -284,7 +283,6 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
 
     sites.change(r#"{"set":{"replicas":3}}"#);
     sites.assert_answers(4, &get("/cluster"), 200, r#""replicas":null"#);
-    assert!(sites.file(0, "EPOCH").starts_with(r#"{"format":1"#));
     (0..5).for_each(|node| has_all_keys(node, LOCAL));
 }
 
