@@ -19,7 +19,7 @@
 //! | wire    | base                        | yes  | the encoding of messages between nodes
 //! | store   | base rt                     |      | one LSM tree, owned by one core
 //! | cluster | base wire                   | yes  | replication as state machines: ring, quorums, hints, Paxos
-//! | data_dir | base rt http store cluster |      | the identity of a data directory, and the format of its backups
+//! | data_dir | base rt http store cluster |      | the small files, hints and backups of a data directory
 //! | node    | base rt http wire store cluster data_dir | | the server: joins connections, state machines and stores
 //! | remote  | base rt http                |      | an HTTP client for the commands
 //! | checker | base rt http remote         |      | checks the responses that clients got against the guarantees

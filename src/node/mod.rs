@@ -63,7 +63,7 @@ mod event_loop;
 pub(crate) mod messages;
 pub(crate) mod peer;
 mod reconfig;
-pub(crate) mod repair;
+mod repair;
 mod replica;
 mod router;
 mod shards;
@@ -94,7 +94,6 @@ use self::peer::link::accept::LocalIdentity;
 use self::peer::link::peers::Peers;
 use self::peer::membership::Membership;
 use self::peer::purging::Purging;
-use self::peer::small_file::BadFile;
 use self::reconfig::Reconfig;
 use self::repair::ReplicaRepair;
 use self::router::Router;
@@ -109,6 +108,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::TOMBSTONE_AGE_MIN;
 use crate::base::limits::tunables::Tunables;
 use crate::base::version::ORIGIN_CORE_BITS;
+use crate::data_dir::BadFile;
 use crate::rt::Rt;
 use crate::rt::disk::DiskSettings;
 use crate::rt::mesh::Port;
@@ -120,6 +120,8 @@ use crate::store::shared::{Shared, SharedConfig};
 use crate::wire::key_groups::topology_text;
 
 pub(crate) use self::event_loop::credentials::Credentials;
+#[cfg(test)]
+pub(crate) use self::repair::hint_log::{HintLog, Pending};
 pub(crate) use self::shared::logging::LogHandler;
 pub(crate) use crate::node::messages::opened_shards::Started;
 

@@ -21,8 +21,8 @@ use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::cluster::purge::Watermarks;
+use crate::data_dir::purge_file;
 use crate::http::Method;
-use crate::node::peer::purge_file;
 use crate::rt::Rt;
 
 /// The id of this client.

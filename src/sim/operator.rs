@@ -22,7 +22,7 @@ use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::cluster::change::{ChangeRequest, Setting};
 use crate::cluster::epoch::{CANCEL, Epoch, format_node_id};
-use crate::node::peer::membership::epoch_file::{EpochFile, FILE};
+use crate::data_dir::epoch_file::{EpochFile, FILE};
 use crate::rt::Rt;
 
 /// The operator's client id.

@@ -6,10 +6,10 @@ use std::path::Path;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::majority;
 use crate::cluster::ring::Ring;
+use crate::data_dir::epoch_file;
+use crate::data_dir::epoch_file::EpochFile;
+use crate::data_dir::members_file::member_list::MemberList;
 use crate::data_dir::read_checksummed;
-use crate::node::peer::membership::epoch_file;
-use crate::node::peer::membership::epoch_file::EpochFile;
-use crate::node::peer::membership::members_file::member_list::MemberList;
 
 /// The coverage that the given directories of one cluster have together.
 pub(in crate::cli) struct Coverage {

@@ -29,8 +29,8 @@ use crate::data_dir::backup::label::{
 use crate::data_dir::backup::set::{BackupSet, MemberBackup};
 use crate::data_dir::identity;
 use crate::data_dir::incomplete::{INCOMPLETE, RESTORE};
-use crate::node::peer::membership::members_file;
-use crate::node::peer::membership::members_file::member_list::MemberList;
+use crate::data_dir::members_file;
+use crate::data_dir::members_file::member_list::MemberList;
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
 

@@ -15,9 +15,9 @@ use crate::cluster::ring::ring_name;
 use crate::data_dir::backup::label::{LABEL, RESTORED, RecordedReplication, Restored, read_label};
 use crate::data_dir::backup::set;
 use crate::data_dir::identity;
+use crate::data_dir::members_file::OTHER_MEMBERS;
+use crate::data_dir::members_file::member_list::MemberList;
 use crate::data_dir::read_checksummed;
-use crate::node::peer::membership::members_file::OTHER_MEMBERS;
-use crate::node::peer::membership::members_file::member_list::MemberList;
 use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];

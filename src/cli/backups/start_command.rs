@@ -2,7 +2,7 @@
 
 use crate::cli::args::shell::quoted_line;
 use crate::data_dir::backup::label::RecordedReplication;
-use crate::node::peer::membership::members_file::member_list::MemberList;
+use crate::data_dir::members_file::member_list::MemberList;
 
 /// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
 pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> String {

@@ -7,8 +7,8 @@ use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
 use crate::data_dir::backup::label::read_label;
+use crate::data_dir::epoch_file;
 use crate::data_dir::identity::{self, NodeIdentity, OpenedIdentity};
-use crate::node::peer::membership::epoch_file;
 use crate::rt::threaded::wall_ms;
 use crate::rt::tree;
 

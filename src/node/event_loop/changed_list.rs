@@ -7,7 +7,6 @@ use crate::base::units::show_bytes;
 use crate::base::version::Version;
 use crate::cluster::rebalance::stale_rows::Verdict;
 use crate::node::peer::membership::Membership;
-use crate::node::peer::membership::members_file::OUTDATED_ROWS;
 use crate::node::shards::Shards;
 use crate::node::shared::error::NodeError;
 use crate::store::Store;
@@ -49,8 +48,8 @@ pub(super) async fn settle_foreign_rows(
     let found = found.map_err(|why| NodeError::Open { shard, why, kind: Some(std::io::ErrorKind::Other) })?;
     if !foreign.with_verdict(Verdict::Refuse, owed, &found.outdated).is_empty() {
         let why = format!(
-            "{OUTDATED_ROWS}: shard {shard} has old rows of keys that this node did not replicate until now, and no \
-             member in the list is known to have the current ones"
+            "these settings could bring deleted keys back: shard {shard} has old rows of keys that this node did not \
+             replicate until now, and no member in the list is known to have the current ones"
         );
         if !members.config.reconfig.reforms {
             return Err(NodeError::OutdatedRows(why));

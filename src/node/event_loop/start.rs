@@ -20,13 +20,14 @@ use super::changed_list;
 use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::data_dir::backup::label::{LABEL, Origin};
+use crate::data_dir::epoch_file::EpochFile;
+use crate::data_dir::members_file::{self, MembersFile};
+use crate::data_dir::{self, purge_file};
 use crate::node::core::Core;
 use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
 use crate::node::messages::opened_shards::OpenedShards;
 use crate::node::peer::clock_bound;
-use crate::node::peer::membership::epoch_file::EpochFile;
-use crate::node::peer::membership::members_file::{self, MembersFile};
-use crate::node::peer::{purge_file, small_file};
+use crate::node::peer::membership::list_edit::Recorded;
 use crate::node::reconfig::Reconfig;
 use crate::node::repair::ReplicaRepair;
 use crate::node::repair::handoff::start::OpenedHints;
@@ -98,7 +99,8 @@ async fn check_single_node(shards: &Shards, dir: &Path) -> Result<(), NodeError>
     let rt = &shards.rt;
     let stored = MembersFile::open(rt, dir).await?;
     let is_restored = stored.last_start.is_some() && read_origin(shards, dir).await.is_some();
-    stored.check_alone(is_restored || stored.decided).map_err(NodeError::EditedList)?;
+    let recorded = Recorded { stored: &stored, is_restored: is_restored || stored.decided };
+    recorded.check_alone().map_err(NodeError::EditedList)?;
     if let Some(single) = stored.without_unmet_members().filter(|_| rt.core() == 0) {
         let path = dir.join(members_file::FILE);
         rt.replace(&path, &single.encode()).await.map_err(|error| NodeError::File {
@@ -112,7 +114,7 @@ async fn check_single_node(shards: &Shards, dir: &Path) -> Result<(), NodeError>
 /// Returns the backup from which the directory was restored. An unreadable `BACKUP` causes only a warning, because the
 /// file is not needed once the restored members have met.
 async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
-    match small_file::read(&shards.rt, &dir.join(LABEL), |bytes| Origin::decode(bytes).map(Some)).await {
+    match data_dir::read_or_default(&shards.rt, &dir.join(LABEL), |bytes| Origin::decode(bytes).map(Some)).await {
         Ok(origin) => origin,
         Err(bad) => {
             if shards.rt.core() == 0 {

@@ -1,12 +1,11 @@
 //! Pure. The messages between the cores of a node during a membership change. Core 0 directs the others.
 
-use serde::{Deserialize, Serialize};
-
 use std::collections::BTreeMap;
 
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::epoch::Epoch;
+use crate::data_dir::epoch_file::StreamProgress;
 
 /// A message between cores about an epoch.
 #[derive(Clone, Debug)]
@@ -67,13 +66,4 @@ pub(crate) struct CoreEpochStatus {
     pub is_full: bool,
     /// The current step of a drain, if the core has no work left for it.
     pub finished_drain_step: Option<DrainStep>,
-}
-
-/// The streaming progress of one shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StreamProgress {
-    /// All rows up to this key are durable on their new replicas. Empty if none are.
-    pub after: Vec<u8>,
-    pub bytes: u64,
-    pub is_done: bool,
 }

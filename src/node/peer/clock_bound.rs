@@ -42,9 +42,9 @@ use crate::base::checksummed::InvalidFile;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
+use crate::data_dir::{self, BadFile};
 use crate::node::peer::link::peers::Peers;
-use crate::node::peer::small_file;
-use crate::node::peer::small_file::{BadFile, SmallFile};
+use crate::node::peer::small_file::SmallFile;
 use crate::node::shared::cluster_view::RollbackState;
 use crate::rt::Rt;
 
@@ -122,7 +122,7 @@ impl ClockBound {
 
 /// Reads `CLOCK`. If the file does not exist, the bound is 0.
 pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<ClockFile, BadFile> {
-    small_file::read(rt, &dir.join(FILE), decode).await
+    data_dir::read_or_default(rt, &dir.join(FILE), decode).await
 }
 
 /// Waits until the wall clock has reached `bound`, unless that is further than `WAIT_MAX` away.

@@ -127,7 +127,7 @@ impl ClusterSettings {
         self.reconfig.replication_factor.max(self.topology.replication_factor() as u16)
     }
 
-    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node`
+    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `data_dir::epoch_file`). `node`
     /// returns the identity of a member, if it has been met.
     pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
         Epoch::first(self.topology.digest() ^ salt, &self.topology, self.configured_replication_factor(), node)

@@ -9,8 +9,8 @@
 //!   about each peer, and `link::epoch_change` adapts them to a new epoch. `membership::handshake` decides which
 //!   handshakes are accepted, in both directions.
 //! - Which node is a member: `config` has the list from the settings, and `membership::member_table` the list from the
-//!   latest epoch, which `membership::epoch_file` stores. `membership::identities` checks the identity of each member's
-//!   data directory, which `membership::persistence` stores in the format of `membership::members_file`.
+//!   latest epoch, which `data_dir::epoch_file` stores. `membership::identities` checks the identity of each member's
+//!   data directory, which `membership::persistence` stores in the format of `data_dir::members_file`.
 //! - Serving: `membership::serving_state` decides whether this node may serve clients, and `membership::bootstrap`
 //!   tracks which replicas are still bootstrapping.
 //! - Rollbacks: `rollback_guard` detects a rolled-back data directory, which `membership::rollback` then takes out of
@@ -19,7 +19,7 @@
 //!
 //! Two types keep a file of their own, and borrow those two. `clock_bound::ClockWriter` keeps versions from
 //! going back after a restart. `purging::Purging` decides which tombstones may be purged, and stores its watermarks in
-//! the format of `purge_file`.
+//! the format of `data_dir::purge_file`.
 //!
 //! Other modules choose the requests and interpret the responses (`node::coordinator`, `node::repair`), serve inbound
 //! links (`node::replica`), and encode the messages (`crate::wire`). The state machines that decide when a member is
@@ -29,8 +29,7 @@ pub(super) mod clock_bound;
 pub(crate) mod config;
 pub(super) mod link;
 mod log_messages;
-pub(crate) mod membership;
-pub(crate) mod purge_file;
+pub(super) mod membership;
 pub(super) mod purging;
 mod rollback_guard;
-pub(super) mod small_file;
+mod small_file;

@@ -8,12 +8,10 @@
 //! so a later change must be scheduled again.
 
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
-use std::{fmt, io};
 
-use crate::base::checksummed::InvalidFile;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
@@ -22,40 +20,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often [`SmallFile::write_now`] checks whether the write in flight has ended. This is about the time that a
 /// device takes for a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// The error for a metadata file that cannot be read or is invalid. `why` names the file, and `kind` is the underlying
-/// I/O error, if there is one.
-#[derive(Debug)]
-pub(crate) struct BadFile {
-    pub why: String,
-    pub kind: Option<io::ErrorKind>,
-}
-
-impl fmt::Display for BadFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
-    }
-}
-
-impl std::error::Error for BadFile {}
-
-/// Reads and decodes a metadata file. If the file does not exist, returns the default value.
-pub(crate) async fn read<T: Default>(
-    rt: &Rt,
-    path: &Path,
-    decode: impl FnOnce(&[u8]) -> Result<T, InvalidFile>,
-) -> Result<T, BadFile> {
-    let (why, kind) = match rt.read_file(path).await {
-        Ok(bytes) => match decode(&bytes) {
-            Ok(content) => return Ok(content),
-            Err(bad) => (bad.to_string(), None),
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(T::default()),
-        Err(error) => (error.to_string(), Some(error.kind())),
-    };
-    let why = format!("{}: {why}", path.display());
-    Err(BadFile { why, kind })
-}
 
 /// The write state of one metadata file, which core 0 keeps.
 pub(crate) struct SmallFile {

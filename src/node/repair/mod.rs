@@ -1,7 +1,7 @@
 //! Makes the replicas converge in the background. There are five mechanisms:
 //!
-//! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, in the format of `hint_row`,
-//!   and sends them when that member is back.
+//! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, and sends them when that
+//!   member is back.
 //! - Anti-entropy (`repair::anti_entropy`) compares the local rows with those of each other replica, page by page, to
 //!   find differences that no node knows of. It sends the rows that the other replica lacks.
 //! - Range repair (`repair::range_repair`) fetches the key ranges that a local shard has lost to corruption from all
@@ -19,10 +19,9 @@
 //! The receiving side is in `node::replica`, which applies these rows like any other write from a peer and answers the
 //! comparisons. Read repair is part of a read, in `node::coordinator`.
 
-pub(crate) mod anti_entropy;
+pub(super) mod anti_entropy;
 pub(super) mod handoff;
-pub(crate) mod hint_log;
-pub(crate) mod hint_row;
+pub(super) mod hint_log;
 mod history_refill;
 mod range_repair;
 mod shard_rebuild;

@@ -9,9 +9,9 @@ use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch_rpc::{EpochRequest, NodeReport};
 use crate::data_dir::backup::folder::BackupInfo;
 use crate::data_dir::backup::label::{BackupLabel, Restored};
+use crate::data_dir::epoch_file::EpochFile;
 use crate::node::messages::purge::PurgeReport;
 use crate::node::peer::clock_bound::ClockFile;
-use crate::node::peer::membership::epoch_file::EpochFile;
 
 /// Asserts that `T` reads `golden`, and writes exactly the same fields back.
 #[track_caller]

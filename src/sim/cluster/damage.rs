@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::SimCluster;
 use crate::base::limits::DISK_PAGE_BYTES as PAGE;
-use crate::node::peer::membership::epoch_file;
+use crate::data_dir::epoch_file;
 use crate::store::format::frame::{BadHeader, Header, Log};
 use crate::store::format::{
     CURRENT, NO_MANIFEST, Owner, RESERVE, current_line, manifest_id, segment_id, segment_name, shard_dir, table_id,

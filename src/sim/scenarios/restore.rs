@@ -11,7 +11,7 @@ use crate::checker::history::{self, Outcome, Record, RecordedOp};
 use crate::checker::transactions::call::{Call, CallResult};
 use crate::cluster::ring::Topology;
 use crate::data_dir::backup::label::{LABEL, Replication};
-use crate::node::peer::membership::members_file;
+use crate::data_dir::members_file;
 use crate::sim::cluster::SimCluster;
 use crate::sim::operator::Operator;
 use crate::sim::plan::Plan;

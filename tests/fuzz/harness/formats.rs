@@ -7,7 +7,7 @@ use super::Case;
 use crate::base::record::{Entry, OwnedRow, Row, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
-use crate::node::repair::hint_row::Hint;
+use crate::data_dir::hint_row::Hint;
 use crate::store::format::block::reverse::PrecedingEntries;
 use crate::store::format::block::{Block, BlockBuilder, BlockCursor};
 use crate::store::format::edit::{Edit, TableMeta};

@@ -19,7 +19,7 @@ use crate::cli::config::names::check_environment;
 use crate::cli::config::parse::{integer, path};
 use crate::cli::config::settings::{Setting, Source, groups};
 use crate::cli::{StartError, help_if_requested, invalid_setting};
-use crate::node::peer::membership::members_file::member_list::MemberList;
+use crate::data_dir::members_file::member_list::MemberList;
 use crate::rt::linux;
 
 const NODES_MAX: u64 = 16;

@@ -1,4 +1,4 @@
-//! Plans the hint logs of the new shards (`node/repair/hint_row.rs` describes their rows).
+//! Plans the hint logs of the new shards (`data_dir/hint_row.rs` describes their rows).
 //!
 //! A hint goes to the shard of the client's key. Each hint log also has one row for each member that lists the member's
 //! dirty slices. A new log gets the union of these rows from the old logs that overlap it.
@@ -14,13 +14,12 @@ use super::copy::Plan;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState, Row};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
-use crate::node::repair::hint_row::{DIRTY, Hint, client_key, section};
+use crate::data_dir::hint_folders::HINTS_DIR;
+use crate::data_dir::hint_row::{DIRTY, Hint, client_key, section};
 use crate::store::error::FileError;
 use crate::store::offline::ShardFiles;
 use crate::store::offline::reshard::{NewShard, OldShards};
 
-/// The location of the initial hint logs within the data directory.
-const FIRST_LOGS: &str = "hints";
 /// The location of a hint log that has replaced a corrupt one.
 const REPLACEMENT_LOGS: &str = "hints/1";
 
@@ -33,7 +32,7 @@ struct OldLog<'a> {
 
 impl OldLog<'_> {
     fn is_replacement(&self) -> bool {
-        self.tree.below != Path::new(FIRST_LOGS)
+        self.tree.below != Path::new(HINTS_DIR)
     }
 }
 
@@ -73,7 +72,7 @@ pub(super) async fn new_shards(plan: &Plan, old: &OldShards, trees: &[ShardFiles
 }
 
 fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, FileError> {
-    let mut new = plan.new_shard(shard, PathBuf::from(FIRST_LOGS));
+    let mut new = plan.new_shard(shard, PathBuf::from(HINTS_DIR));
     let sources = logs.iter().filter(|log| new.sources.contains(&log.tree.owner.shard));
     let mut union: BTreeMap<&[u8], (Version, Slices)> = BTreeMap::new();
     for (key, (version, slices)) in sources.clone().flat_map(|log| &log.dirty) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::hash::partitioner::overlapping_shards;
-use crate::node::messages::epoch::StreamProgress;
+use crate::data_dir::epoch_file::StreamProgress;
 
 /// Maps the progress of `from` old shards to `to` new ones. A new shard resumes at the smallest key reached by any of
 /// the old shards that overlap it. Some rows are then sent twice, which is harmless.

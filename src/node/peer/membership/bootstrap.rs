@@ -9,7 +9,7 @@
 //!
 //! No single message has to arrive, because each response reports the current state. Either side may therefore restart
 //! at any time. The sender keeps its dirty slices on disk until all their rows are acknowledged. The receiver stores
-//! what it waits for in `MEMBERS` (`membership::members_file`) before the members that it waits for count as met.
+//! what it waits for in `MEMBERS` (`data_dir::members_file`) before the members that it waits for count as met.
 //!
 //! A bootstrapping replica counts towards W as usual, because the rows that it lacks are old, and W only guarantees
 //! that new rows are on W disks. A read asks R complete replicas, which see every write that any R replicas would see

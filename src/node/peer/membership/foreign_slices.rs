@@ -2,12 +2,12 @@
 //! `cluster::rebalance::stale_rows` to decide on their rows.
 
 use super::list_start::{ListStart, slices_of};
-use super::members_file::SettledList;
 use crate::base::bugs::{self, Bug};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
 use crate::cluster::rebalance::stale_rows::{self, GivenUp, SliceFacts, Verdict};
 use crate::cluster::ring::Topology;
+use crate::data_dir::members_file::SettledList;
 
 /// The slices of which this node may have rows although it was not their replica.
 #[derive(Default)]

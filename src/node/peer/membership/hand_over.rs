@@ -22,12 +22,12 @@
 use std::collections::BTreeSet;
 
 use super::list_start::{ListStart, own_slices, slices_of};
-use super::members_file::SettledList;
 use crate::base::bugs::{self, Bug};
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Topology;
+use crate::data_dir::members_file::SettledList;
 
 /// The hand-over of one member. The default, which has nothing to do, is that of a member whose list was voted on.
 #[derive(Default)]

@@ -1,12 +1,12 @@
 //! Pure. The inputs of a start at which the member list in the settings applies, because no vote has replaced it.
 
-use super::members_file::{ConfirmedList, MembersFile, SettledList};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::millis;
 use crate::cluster::rebalance::Rebalance;
 use crate::cluster::ring::{Ring, Topology};
 use crate::data_dir::backup::label::Origin;
+use crate::data_dir::members_file::{ConfirmedList, MembersFile, SettledList};
 use crate::node::peer::config::ClusterSettings;
 
 /// The present settings, and what the data directory records about earlier ones.

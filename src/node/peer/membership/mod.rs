@@ -5,14 +5,13 @@
 
 mod availability;
 mod bootstrap;
-pub(crate) mod epoch_file;
 mod foreign_slices;
 mod hand_over;
 mod handshake;
 pub(in crate::node) mod identities;
+pub(in crate::node) mod list_edit;
 mod list_start;
 pub(in crate::node) mod member_table;
-pub(crate) mod members_file;
 mod persistence;
 mod rollback;
 pub(in crate::node) mod serving_state;
@@ -23,12 +22,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use self::availability::Unavailable;
-use self::epoch_file::EpochFile;
 use self::foreign_slices::ForeignSlices;
 use self::hand_over::HandOver;
 use self::identities::KnownMembers;
 use self::member_table::Role;
-use self::members_file::{ConfirmedList, MembersFile};
 use self::serving_state::ServingGate;
 use super::config::ClusterSettings;
 use super::link::peers::Peers;
@@ -47,6 +44,8 @@ use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::data_dir::backup::label::Origin;
+use crate::data_dir::epoch_file::EpochFile;
+use crate::data_dir::members_file::{self, ConfirmedList, MembersFile};
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;

@@ -6,9 +6,8 @@ use std::rc::Rc;
 use super::Membership;
 use super::foreign_slices::ForeignSlices;
 use super::hand_over::HandOver;
+use super::list_edit::{List, Recorded, Start};
 use super::list_start::{ListStart, slices_of};
-use super::members_file::list_edit::{List, Recorded, Start};
-use super::members_file::{ConfirmedList, MembersFile};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::KeyHash;
 use crate::base::history::list_change::PastLocation;
@@ -16,9 +15,10 @@ use crate::base::slices::Slices;
 use crate::cluster::bootstrap::PendingRows;
 use crate::cluster::rebalance::Rebalance;
 use crate::cluster::ring::Topology;
+use crate::data_dir::BadFile;
+use crate::data_dir::members_file::{ConfirmedList, MembersFile};
+use crate::data_dir::purge_file;
 use crate::node::peer::link::peers::Peers;
-use crate::node::peer::purge_file;
-use crate::node::peer::small_file::BadFile;
 
 impl Membership {
     /// Compares an earlier list with that in the settings. Returns `None` if its text is invalid.

@@ -9,7 +9,7 @@
 //! handshake. If they have accepted the new directory, their first response to a ping says that they have rows to send
 //! (`peer::membership::bootstrap`). The first start of a cluster looks the same, so a directory that began empty waits
 //! for these reports even from members that are unreachable. So does a node whose settings give members other names,
-//! until all have shown their directories (`members_file::list_edit`). Such a node announces its start like any
+//! until all have shown their directories (`list_edit`). Such a node announces its start like any
 //! other, and its refusals name the members that it waits for.
 //!
 //! A node also does not serve if most of the members that it reaches have another member list: either the keys are

@@ -12,9 +12,9 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::millis;
 use crate::base::version::Version;
+use crate::data_dir::hint_row::Hint;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_log::Damaged;
-use crate::node::repair::hint_row::Hint;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 

@@ -7,10 +7,10 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
 use crate::base::slices::Slices;
 use crate::cluster::PeerState;
+use crate::data_dir::hint_row::Hint;
 use crate::node::core::ClusterState;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::membership::Membership;
-use crate::node::repair::hint_row::Hint;
 use crate::node::shards::Shards;
 
 impl ShardHints {

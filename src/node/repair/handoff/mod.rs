@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use super::ReplicaRepair;
 use super::hint_log::{Damaged, HintLog, Lost, Pending};
-use super::hint_row::{Hint, hint_bytes};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX};
@@ -31,6 +30,7 @@ use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
+use crate::data_dir::hint_row::{Hint, hint_bytes};
 use crate::node::core::ClusterState;
 use crate::node::messages::address::{HandoffTicket, ReplyTo, RequestTag};
 use crate::node::messages::mesh::{PromiseCheck, Reply};

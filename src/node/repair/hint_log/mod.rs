@@ -5,7 +5,7 @@
 //! dirty.
 //!
 //! The log is a second LSM tree, which already provides group commit, recovery, checksums and space reclamation. A
-//! format of its own would have needed all of these again. The rows are described in `hint_row`.
+//! format of its own would have needed all of these again. The rows are described in `data_dir::hint_row`.
 //!
 //! Invariants:
 //! * No request waits for a hint to become durable, because a hint does not count towards a quorum. A hint that does
@@ -25,8 +25,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use self::open::folder_of;
-pub(crate) use self::open::{Damaged, Pending, folder_in_use};
-use super::hint_row::{DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of};
+pub(crate) use self::open::{Damaged, Pending};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
@@ -34,6 +33,10 @@ use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::base::version::{Clock, Version};
+use crate::data_dir::hint_folders::store_dir;
+use crate::data_dir::hint_row::{
+    DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of,
+};
 use crate::rt::Rt;
 use crate::store::completions::{Completion, WriteFailure};
 use crate::store::format::{CURRENT, initial_current};
@@ -340,8 +343,7 @@ impl HintLog {
 
     /// Opens the store, creating it if necessary, and passes it the writes that have been waiting.
     async fn open_store(&self) -> Result<(), OpenError> {
-        let options =
-            Options { dir: open::store_dir(&self.options.dir, self.inner.borrow().folder), ..self.options.clone() };
+        let options = Options { dir: store_dir(&self.options.dir, self.inner.borrow().folder), ..self.options.clone() };
         let initialised = self.init_directory(&options).await;
         initialised.map_err(|error| cannot_open(&error))?;
         let (store, opened) = Store::open(&self.rt, options, &self.shared).await?;

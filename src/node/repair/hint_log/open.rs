@@ -1,9 +1,4 @@
-//! Opens a hint log, and replaces a corrupt log with a new one.
-//!
-//! ```text
-//!  hints/shards/0003     the first store; if it becomes corrupt, it is left as it is
-//!  hints/1/shards/0003   its replacement, and so on; the highest number is in use
-//! ```
+//! Opens a hint log, and replaces a corrupt log with a new one in the next folder (`data_dir::hint_folders`).
 //!
 //! The hints of a corrupt log are lost, so the slices of the affected members are marked as dirty, and those members
 //! are sent all rows of these slices. Until a member's dirty slices are recorded in the new log, each start considers
@@ -22,7 +17,8 @@ use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Clock;
-use crate::node::repair::hint_row::{DIRTY, END, section};
+use crate::data_dir::hint_folders::{HINTS_DIR, last_folder, store_dir};
+use crate::data_dir::hint_row::{DIRTY, END, section};
 use crate::rt::Rt;
 use crate::store::format::shard_dir;
 use crate::store::options::Options;
@@ -34,8 +30,6 @@ const MEMTABLE_BYTES: u64 = 4 << 20;
 const WAL_SEGMENT_BYTES: u64 = 4 << 20;
 /// The memory for the indexes of a hint store's tables.
 const TABLE_MEMORY_BYTES: u64 = 256 << 10;
-/// The directory that holds the hints of all shards, relative to the data directory.
-const HINTS_DIR: &str = "hints";
 /// The page size of the scan that counts the hints at startup.
 const COUNT_PAGE_BYTES: usize = 1 << 20;
 
@@ -251,42 +245,9 @@ impl HintLog {
     }
 }
 
-/// Returns the directory, relative to `data_dir`, below which the hints of a shard are kept in `shards/..`. Returns
-/// `None` if the shard has no hint log.
-pub(crate) async fn folder_in_use(rt: &Rt, data_dir: &Path, shard: u16) -> io::Result<Option<PathBuf>> {
-    let hints = Path::new(HINTS_DIR);
-    let last = last_folder(rt, &data_dir.join(hints), shard).await?;
-    Ok(last.map(|folder| store_dir(hints, folder)))
-}
-
-/// Returns the base directory of a store. `folder` is the number of stores that were abandoned before it.
-pub(super) fn store_dir(dir: &Path, folder: u32) -> PathBuf {
-    match folder {
-        0 => dir.to_owned(),
-        _ => dir.join(folder.to_string()),
-    }
-}
-
 /// Returns the directory that holds the files of the store with this number.
 pub(super) fn folder_of(options: &Options, folder: u32) -> PathBuf {
     store_dir(&options.dir, folder).join(shard_dir(options.shard))
-}
-
-/// Returns the number of the store that is in use, or `None` if the shard has never had a hint.
-async fn last_folder(rt: &Rt, dir: &Path, shard: u16) -> io::Result<Option<u32>> {
-    let names = match rt.list(dir).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        names => names?,
-    };
-    let mut folders: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
-    folders.sort_unstable();
-    for folder in folders.into_iter().rev().chain([0]) {
-        match rt.list(&store_dir(dir, folder).join(shard_dir(shard))).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            names => return names.map(|_| Some(folder)),
-        }
-    }
-    Ok(None)
 }
 
 /// True if an error of this kind means that a store's bytes are corrupt or missing. Other errors may be transient.

@@ -20,7 +20,7 @@ use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
 use crate::cluster::purge::Watermarks;
 use crate::cluster::ring::Ring;
-use crate::node::peer::purge_file;
+use crate::data_dir::purge_file;
 use crate::node::tests::client::{get, post};
 
 const GRACE: Duration = Duration::from_secs(60);

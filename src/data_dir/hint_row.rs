@@ -1,4 +1,4 @@
-//! Pure. The on-disk encoding of hints as rows of the store that `hint_log` keeps.
+//! Pure. The on-disk encoding of hints as rows of the store that `node::repair::hint_log` keeps.
 //!
 //! Keys are big endian, so that rows are sorted by target and then by version. Each target has two kinds of rows:
 //!

@@ -11,6 +11,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::identity::{self, NodeFields};
+use super::{BadFile, read_or_default};
 use crate::base::bugs::Bug;
 use crate::base::checksummed::InvalidFile;
 use crate::base::slices::Slices;
@@ -18,10 +20,6 @@ use crate::base::{bugs, checksummed};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
-use crate::data_dir::identity::{self, NodeFields};
-use crate::node::messages::epoch::StreamProgress;
-use crate::node::peer::small_file;
-use crate::node::peer::small_file::BadFile;
 use crate::rt::Rt;
 
 /// Name of the file in the data directory.
@@ -56,11 +54,20 @@ pub(crate) struct EpochFile {
     pub former: Vec<String>,
 }
 
+/// The streaming progress of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StreamProgress {
+    /// All rows up to this key are durable on their new replicas. Empty if none are.
+    pub after: Vec<u8>,
+    pub bytes: u64,
+    pub is_done: bool,
+}
+
 impl EpochFile {
     /// Reads the file. A missing file yields the default content, unless the format of `NODE` shows that it must exist.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<EpochFile, BadFile> {
         let path = dir.join(FILE);
-        if let Some(content) = small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await? {
+        if let Some(content) = read_or_default(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await? {
             return Ok(content);
         }
         let node_path = dir.join(identity::FILES[0]);

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::small_file::{self, BadFile};
+use super::{BadFile, read_or_default};
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::cluster::purge::Watermarks;
@@ -40,7 +40,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Watermarks>, InvalidFile> {
 
 /// Reads the file. Returns `None` if the directory is new or was written by a version before 0.9.0.
 pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<Option<Watermarks>, BadFile> {
-    small_file::read(rt, &dir.join(FILE), decode).await
+    read_or_default(rt, &dir.join(FILE), decode).await
 }
 
 #[cfg(test)]

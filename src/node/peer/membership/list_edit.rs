@@ -4,9 +4,9 @@
 //! A directory that has met all its members belongs to a formed cluster, which only `kvstore cluster` and `-reform`
 //! may change. Otherwise some members could serve under a list of their own, from a part of the data.
 
-use super::MembersFile;
 use crate::base::bugs::{self, Bug};
 use crate::cluster::ring::{Member, Topology};
+use crate::data_dir::members_file::MembersFile;
 
 /// A member list, and this node's name in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,8 +143,8 @@ fn sorted_zones(topology: &Topology) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::SettledList;
     use super::*;
+    use crate::data_dir::members_file::SettledList;
 
     const ORDINARY: Option<Start> = Some(Start::Ordinary);
     const MOVE: Option<Start> = Some(Start::Move);

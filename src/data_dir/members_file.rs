@@ -16,7 +16,7 @@
 //! (`cluster::rebalance`). The slices to send are durably marked as dirty before this file gets the new list, so an
 //! interrupted start is repeated in full.
 
-pub(super) mod list_edit;
+pub(crate) mod identities;
 pub(crate) mod member_list;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,24 +24,20 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use self::list_edit::Recorded;
-use super::identities::Identities;
+use self::identities::Identities;
+use super::{BadFile, read_or_default};
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::rebalance::Leftovers;
 use crate::cluster::ring::Topology;
-use crate::node::peer::small_file;
-use crate::node::peer::small_file::BadFile;
 use crate::rt::Rt;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "MEMBERS";
 /// The beginning of the error message for a backup that is started with another member list than its own.
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
-/// The beginning of the error message for a member list that would return outdated rows to use.
-pub(crate) const OUTDATED_ROWS: &str = "these settings could bring deleted keys back";
 /// The format in which the file is written. Earlier formats have the same layout.
 pub(crate) const FORMAT: u32 = 3;
 
@@ -150,11 +146,6 @@ impl MembersFile {
         Some(ConfirmedList { topology: topology.fields(), me: me.clone(), leftovers: self.leftovers.clone() })
     }
 
-    /// Checks whether the directory may serve as a single node. `is_restored` says that it began as a backup.
-    pub(crate) fn check_alone(&self, is_restored: bool) -> Result<(), String> {
-        Recorded { stored: self, is_restored }.check_alone()
-    }
-
     /// Returns the content for a single node, if the file lists other members, none of which was ever met.
     pub(crate) fn without_unmet_members(&self) -> Option<MembersFile> {
         let (list, me) = self.last_start.as_ref().filter(|(list, _)| list.members().len() > 1)?;
@@ -245,7 +236,7 @@ impl MembersFile {
 
     /// Reads the file. If it does not exist, the result says that no member was ever met.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<MembersFile, BadFile> {
-        small_file::read(rt, &dir.join(FILE), MembersFile::decode).await
+        read_or_default(rt, &dir.join(FILE), MembersFile::decode).await
     }
 }
 
