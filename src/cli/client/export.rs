@@ -49,8 +49,10 @@ pub(super) struct Export {
     pub(super) partial: bool,
     /// Also print the values that have expired since the backup was made.
     pub(super) as_of_backup: bool,
-    /// Also print the keys of a backup that only former replicas have.
+    /// Also print the keys that only former replicas have.
     pub(super) keeps_stale: bool,
+    /// Continue in the present even if the file may be the beginning of a snapshot.
+    pub(super) force: bool,
 }
 
 /// The destination of an export: standard output, or the file of `-continue`.
@@ -84,7 +86,9 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
         }
         output.record(Some(Moment::Snapshot(at)));
     } else {
-        output.beginning.warn_if_moment_is_unknown(&options);
+        if !export.force {
+            output.beginning.check_is_no_snapshot(&mut nodes)?;
+        }
         output.record_present();
     }
     linux::keep_buffers();
@@ -131,7 +135,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
         let slices = StaleSlices::of(dir, &clusters).filter(|_| !export.keeps_stale);
         stale.extend(std::iter::repeat_n(slices, dir.identity.map_or(0, |identity| identity.shards.into())));
     }
-    let stale = StaleKeys::new(stale);
+    let stale = StaleKeys::new(stale, export.partial);
     let backup_ms = export.as_of_backup.then(|| earliest_backup_ms(&dirs)).transpose()?;
     offline_dir::run_offline(&locked[0].dir, None, move |rt| {
         let export = export.clone();
@@ -268,15 +272,24 @@ async fn from_trees(
     let mut text = Vec::new();
     let mut rows = 0;
     let mut is_output_open = Ok(true);
+    let mut refusal = None;
     let mut take = |row: Row<'_>, holders: &[usize]| {
         if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
         let entry = committed.new_entry(row).unwrap_or(row.entry);
-        if entry.is_live(now_ms) && stale.admit(row.key, holders) {
-            put_line(&mut text, Row { key: row.key, entry }, true);
-            rows += 1;
+        if !entry.is_live(now_ms) {
+            return true;
         }
+        match stale.admit(row.key, holders) {
+            Ok(true) => put_line(&mut text, Row { key: row.key, entry }, true),
+            Ok(false) => return true,
+            Err(failure) => {
+                refusal = Some(failure);
+                return false;
+            }
+        }
+        rows += 1;
         if text.len() >= SCAN_BUFFER_BYTES {
             is_output_open = output.add(&text, std::mem::take(&mut rows));
             text.clear();
@@ -285,6 +298,9 @@ async fn from_trees(
     };
     let read = offline::rows_with_holders(rt, trees, start.max(prefix), &mut take).await;
     read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
+    if let Some(failure) = refusal {
+        return Err(failure);
+    }
     for warning in stale.warnings() {
         warn(quiet, &warning);
     }

@@ -69,9 +69,10 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
     assert!(with_stale > 100);
     let stale = with_stale - 100;
     command(dir).run("export -dir b").exits(0).says(&format!("left out {stale} keys")).says("-keep-stale");
-    let of_data_dirs = command(dir).run(&format!("export -dir {a}/data -dir {b}/data")).exits(0);
-    assert_eq!(of_data_dirs.out().matches("\"key\"").count(), with_stale);
-    of_data_dirs.says(&format!("printed {stale} keys that only former replicas")).says("kvstore backup");
+    let of_data_dirs = format!("export -dir {a}/data -dir {b}/data");
+    let refused = command(dir).run(&of_data_dirs).exits(3).says("only former replicas").says("-keep-stale");
+    assert!(!refused.out().contains("\"end\""));
+    assert_eq!(count(dir, &format!("{of_data_dirs} -keep-stale")), with_stale);
     assert_eq!(count(dir, &format!("export -partial -dir b/localhost_{a}")), with_stale);
     assert_eq!(count(dir, &format!("export -dir {a}/data/backups/moving -dir b/localhost_{b}")), 200);
 

@@ -237,7 +237,10 @@ fn an_export_continues_at_its_own_time() {
     }
     run(node, &format!("export -continue copied -as-of {at}"), 0);
     assert_eq!(content("copied"), snapshot);
-    node.run("export -q -continue other").exits(0).says("no snapshot");
+    node.run("export -continue other").exits(3).says("give the -as-of");
+    assert_eq!(content("other"), content("direct"));
+    run(node, "export -continue other -force", 0);
+    assert!(content("other").contains("new"));
     run(node, "export -continue direct", 0);
     assert_eq!(content("direct"), snapshot);
 }

@@ -37,11 +37,14 @@ fn arrays_batches_objects_and_csv_give_the_same_rows() {
         ("", format!("key,value\nk1,{quoted}\nk2,")),
         ("", format!("\u{feff}Key;VALUE;\r\nk1;{quoted};\r\n;;\r\n\r\nk2;;\r\n")),
         ("", format!("sep=;\r\n\"Value\";\"Key\"\r\n{quoted};k1\r\n;k2\r\n")),
+        ("", format!("key, value\nk1, {quoted}\nk2, ")),
+        ("", format!("\"value\",  \"key\"\n{quoted},  \"k1\"\n,  k2\n")),
+        ("", format!("key | value\nk1  | {quoted}\nk2  |\n")),
         ("-format csv", format!("key\tvalue \tbase64\rk1\t{quoted}\t\rk2\t\t\r")),
     ] {
         assert_eq!(imported(&test_node, flags, &input), format!("{one}\n{two}\n"), "{input}");
     }
-    let noted = test_node.run_with_input("import", "key,note,value,friends,bottles\nk2,unused,,,\n");
+    let noted = test_node.run_with_input("import -force", "key,note,value,friends,bottles\nk2,unused,,,\n");
     assert!(noted.stderr.starts_with(b"warning: the column \"note\""), "{noted:?}");
     assert_eq!(imported(&test_node, "", "[]"), format!("{two}\n"));
     for (flags, empty) in [("", "[]"), ("", "{\"items\":[]}"), ("", "key,value\n"), ("-format object", "{}")] {
@@ -142,8 +145,8 @@ fn the_lines_above_the_header_of_a_csv_file_are_skipped_and_named() {
     let test_node = TestNode::new();
     for (csv, warning) in [
         ("Prices,\n,\nkey,value\nk,1\n", "lines 1 to 2 are above"),
-        ("Key, value pairs\nkey,value\nk,1\n", "line 1 is above"),
-        ("sep=;\r\n\"Two\r\nlines\"\r\nBy;me\r\n\r\nValue;Key\r\n1;k", "lines 1 to 5 are above"),
+        ("Keys, values, and more\nkey,value\nk,1\n", "line 1 is above"),
+        ("sep=;\r\n\"Two\r\nlines\"\r\nBy me;\r\n\r\nValue;Key\r\n1;k", "lines 1 to 5 are above"),
     ] {
         let run = test_node.run_with_input("import", csv);
         assert!(run.err().contains(warning), "{run:?}");
@@ -158,16 +161,16 @@ fn a_bad_csv_row_is_named_and_can_be_skipped() {
     let test_node = TestNode::new();
     let cases = [
         ("-format csv", String::new(), "the file is empty"),
-        ("", "key,value,Expires\n".to_owned(), "line 1, column 3: the column expires"),
-        ("", "key,value,expires_at\n".to_owned(), "the column expires_at"),
-        ("", "key,value,TTL (s)\n".to_owned(), "the column ttl (s)"),
-        ("", "key,value,validUntil\n".to_owned(), "the column validuntil"),
+        ("", "key,value,note,Expires\n".to_owned(), "line 1, column 3: a row has no column note or expires"),
+        ("", "Prices\na,1\nb,2\nkey,value\nc,3\n".to_owned(), "line 2, column 1: this looks like a row"),
+        ("", ",key,value\nAnn,b,1\n".to_owned(), "line 2, column 1: the header has no name for this field"),
+        ("", "key,value\na,\"big\nb,screen 27\"\n".to_owned(), "lines 2 to 3 look like rows"),
+        ("", "key, value\na, \"big\nb, screen 27\"\n".to_owned(), "lines 2 to 3 look like rows"),
         ("", "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(), "line 5, column 3: "),
         ("", "key,value\nk,1\nb\n".to_owned(), "line 3, column 2: the row has too few"),
         ("", "key,value\nk,\"1\nb,2\n".to_owned(), "line 2, column 2: a quote is not closed"),
         ("", "key\tvalue\nb\t\"quoted\" text\n".to_owned(), "line 2, column 2: text follows the closing quote"),
         ("", "key,value,ttl\nb,1,\"a\nc,2,\"b\n".to_owned(), "line 2, column 3: text follows the closing quote"),
-        ("", "key, value\nk, 1\n".to_owned(), "line 2, column 2: it is unclear"),
     ];
     assert_refused(&test_node, &cases);
     let csv = "key,value\nk1,1\nbad\nk3,3\n";
@@ -187,6 +190,10 @@ fn records_are_stored_whole_under_the_key_in_one_field() {
         (format!("[\n  {texts}\n]"), "k/007", texts),
         ("name,id,ttl\n\"A, \"\"n\"\"\",007,\n".to_owned(), "k/007", texts),
         ("Users\n;name;id;ttl\n0;A, \"n\";007;\n".to_owned(), "k/007", texts),
+        ("id,country\n1,ID\n".to_owned(), "k/1", r#"{"id":"1","country":"ID"}"#),
+        ("country,id\nID,u1\n".to_owned(), "k/u1", r#"{"country":"ID","id":"u1"}"#),
+        ("id,name\nID,Indonesia\n".to_owned(), "k/ID", r#"{"id":"ID","name":"Indonesia"}"#),
+        ("id , name\n7 , \" A, n\"\n".to_owned(), "k/7", r#"{"id":"7","name":" A, n"}"#),
         ("ID\n7\n".to_owned(), "k/7", r#"{"ID":"7"}"#),
     ] {
         let row = json!({"key": key, "value": value});
@@ -300,6 +307,9 @@ fn a_file_that_would_lose_rows_is_refused_unless_it_is_forced() {
         (&ragged, "lines 2 to 101 look like rows"),
         ("Sorted by,id\nid,name\n1,Ann\n", "line 2, column 1: this looks like a header"),
         ("id,name\n1,Ann\nID,Name\n2,Bob\n", "line 3, column 1: this looks like a header"),
+        ("Sorted by,id\nMade by,Ann\nid,name\n1,Bob\n", "line 3, column 1: this looks like a header"),
+        ("id,name\n1,Ann\nid,email\n2,b@c\n", "line 3, column 1: this looks like a header"),
+        ("1,Ann,\nid,name,note\n2,Bob,\n", "line 1, column 1: this looks like a row"),
         ("id,name\n1,a\n2,b\n2,c\n1,d\n2,e\n", "the key \"k2\": an earlier record"),
     ] {
         test_node.run_with_input("import -key id -prefix k", input).exits(3).says(cause);
@@ -308,7 +318,7 @@ fn a_file_that_would_lose_rows_is_refused_unless_it_is_forced() {
     test_node.run_ok("del -prefix k");
     let address = "key,value\nk,1\nk,\"1 Main St\nSpringfield, IL\"\n";
     assert_eq!(imported(&test_node, "", address), "{\"key\":\"k\",\"value\":\"1 Main St\\nSpringfield, IL\"}\n");
-    test_node.run_with_input("import -format tsv", "\"key\"\t\"value\"\n").exits(0).says("the header is in quotes");
+    test_node.run_with_input("import -format tsv", "\"key\"\t\"value\"\n").exits(3).says("the header is in quotes");
     for (format, input) in [("csv", "id,text\n1,\"two\nlines\"\n"), ("tsv", quotes)] {
         let notes = test_node.run_with_input(&format!("import -key id -format {format}"), input).exits(0).err();
         assert!(!notes.contains("warning"), "{notes}");

@@ -15,9 +15,9 @@ use crate::base::hash::KeyHash;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::client::ndjson::{self, ExportLine};
+use crate::cli::client::not_done;
 use crate::cli::client::pages::{Pages, Range};
-use crate::cli::client::{not_done, warn};
-use crate::remote::client::{Client, Options, key_target};
+use crate::remote::client::{Client, Kind, key_target};
 use crate::rt::blocking_fs::AppendFile;
 use crate::rt::xattr;
 
@@ -189,17 +189,18 @@ impl Beginning {
         Ok(())
     }
 
-    /// Warns if the rows may be those of a snapshot, because their moment is not recorded and they have history.
-    pub(super) fn warn_if_moment_is_unknown(&self, options: &Options) {
-        if self.rows > 0
-            && self.moment.is_none()
-            && let Ok(mut nodes) = Client::from_settings(options.clone())
-            && nodes.read(key_target("/history?limit=1", self.last_key.as_bytes()), None).is_ok()
-        {
-            let text = "the file was piped or copied, and does not record its time; the rest shows the present, so if \
-                        the first run had -as-of, the result is no snapshot";
-            // The exit code does not show this, so `-q` does not hide it.
-            warn(false, text);
+    /// Fails if the rows may be those of a snapshot, because their moment is not recorded and they have history.
+    pub(super) fn check_is_no_snapshot(&self, nodes: &mut Client) -> Result<(), StartError> {
+        if self.rows == 0 || self.moment.is_some() {
+            return Ok(());
+        }
+        match nodes.read(key_target("/history?limit=1", self.last_key.as_bytes()), None) {
+            Err(error) if error.code() == "no_history" => Ok(()),
+            Err(error) if error.kind != Kind::NotFound => Err(error.into()),
+            _ => Err(not_done(StartError::new(
+                "the file was piped or copied, so it does not record whether it is the beginning of a snapshot",
+                "give the -as-of that the first run has printed, or -force if it had none; the file is left as it is",
+            ))),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Recognises the keys that only former replicas have. Their replicas have usually deleted them, and have purged the
 //! tombstones.
 //!
-//! A backup says which slices were still to be handed over, so its other stale keys are left out. Those of a data
-//! directory are printed, because that export is the last way to rescue data. Either way, a warning counts them.
+//! A backup says which slices were still to be handed over, so its other stale keys are left out. A data directory does
+//! not, so its stale keys may be deleted ones or the only copies, and the user must choose.
 
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::quote::quoted;
 use crate::base::slices::Slices;
+use crate::cli::StartError;
 use crate::cli::backups::coverage::Coverage;
 use crate::cli::backups::is_unused;
 use crate::cli::offline::offline_dir::OfflineDir;
@@ -41,34 +43,42 @@ impl StaleSlices {
 pub(super) struct StaleKeys {
     /// One entry for each shard that is read.
     shards: Vec<Option<StaleSlices>>,
+    /// `-partial` asks for whatever the directories have.
+    is_partial: bool,
     left_out: u64,
     printed: u64,
 }
 
 impl StaleKeys {
-    pub(super) fn new(shards: Vec<Option<StaleSlices>>) -> StaleKeys {
-        StaleKeys { shards, left_out: 0, printed: 0 }
+    pub(super) fn new(shards: Vec<Option<StaleSlices>>, is_partial: bool) -> StaleKeys {
+        StaleKeys { shards, is_partial, left_out: 0, printed: 0 }
     }
 
     /// Returns true if a live key is to be printed. `holders` are the shards that have a row of it.
-    pub(super) fn admit(&mut self, key: &[u8], holders: &[usize]) -> bool {
+    pub(super) fn admit(&mut self, key: &[u8], holders: &[usize]) -> Result<bool, StartError> {
         let mut is_left_out = true;
         for holder in holders {
             let Some(stale) = &self.shards[*holder] else {
-                return true;
+                return Ok(true);
             };
             let slice = stale.partitioner.hash(key).slice();
             if !stale.foreign.contains(slice) {
-                return true;
+                return Ok(true);
             }
             is_left_out &= stale.left_out.contains(slice);
         }
         if is_left_out {
             self.left_out += 1;
-        } else {
+        } else if self.is_partial {
             self.printed += 1;
+        } else {
+            return Err(StartError::new(
+                format!("only former replicas have the key {}, so it may have been deleted", quoted(key)),
+                "-keep-stale prints such keys; to leave them out, make a backup of all members with kvstore backup -to, \
+                 and export that",
+            ));
         }
-        !is_left_out
+        Ok(!is_left_out)
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {

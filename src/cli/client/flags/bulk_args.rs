@@ -155,6 +155,7 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
         partial: raw.is_on("partial")?,
         as_of_backup: raw.is_on("as-of-backup")?,
         keeps_stale: raw.is_on("keep-stale")?,
+        force: raw.is_on("force")?,
     };
     let names_nodes = raw.bytes("url").is_some() || !raw.positionals().is_empty();
     let reads_dirs = !export.dirs.is_empty();

@@ -1,23 +1,21 @@
 //! Pure. Rows in a CSV file whose header names the columns, as spreadsheets save it.
 
+mod quoting;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 use serde_json::json;
 
+use self::quoting::{Unpadded, misquoted_fields};
 use super::records::{KEY_HINT, RecordKey};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_HEADER_ROWS_MAX, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{ExportLine, NOT_TEXT, Row, RowFields};
 
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
-/// A word that begins with one of these marks a column that says when a row ends. Leaving it out would keep rows that
-/// were meant to expire or be deleted.
-const LIFETIME_STEMS: [&str; 7] = ["expir", "ttl", "pttl", "ends", "until", "lifetime", "delet"];
-/// The fewest lines that are refused as rows which a stray quote has joined. Values of two lines often look like rows.
-const JOINED_LINES_MIN: usize = 3;
-/// The share of those lines that must have the width of a row.
+/// The share of the lines in a quoted field that must have the width of a row, for its quote to count as a stray one.
 const JOINED_ROWS_PERCENT_MIN: usize = 90;
 const TSV_HINT: &str = "if quotes are ordinary text in this file, use -format tsv";
 
@@ -30,15 +28,17 @@ const END_RECORD: &[u8] = b"\n\xffend\n";
 pub(super) struct Dialect {
     delimiter: u8,
     has_quoting: bool,
+    /// The header has spaces in front of its fields, as in `key, value`, so those in the rows are not data either.
+    is_padded: bool,
 }
 
 impl Dialect {
     pub(super) const CSV: &[Dialect] =
         &[Dialect::csv(b','), Dialect::csv(b';'), Dialect::csv(b'\t'), Dialect::csv(b'|')];
-    pub(super) const TSV: &[Dialect] = &[Dialect { delimiter: b'\t', has_quoting: false }];
+    pub(super) const TSV: &[Dialect] = &[Dialect { delimiter: b'\t', has_quoting: false, is_padded: false }];
 
     const fn csv(delimiter: u8) -> Dialect {
-        Dialect { delimiter, has_quoting: true }
+        Dialect { delimiter, has_quoting: true, is_padded: false }
     }
 
     /// Adds the hint for tab-separated files to a message about quotes.
@@ -84,10 +84,9 @@ impl Layout {
     }
 
     fn with_needed_columns(sample: &[u8], dialects: &[Dialect], key: Option<&RecordKey>) -> Option<Layout> {
-        let width = |record: &ByteRecord| record.iter().filter(|cell| !cell.trim_ascii().is_empty()).count();
         Layout::find(sample, dialects, IMPORT_HEADER_ROWS_MAX, |record, above| {
             // A row of data may contain the name of the key's field too, but it is no wider than the real header.
-            let is_widest = record.len() > 1 && above.iter().all(|title| width(title) < width(record));
+            let is_widest = record.len() > 1 && above.iter().all(|title| filled_cells(title) < filled_cells(record));
             has_needed_columns(record, key) && (key.is_none() || is_widest)
         })
     }
@@ -107,7 +106,9 @@ impl Layout {
             let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
             let records: Vec<ByteRecord> = records.take(rows).collect();
             let preamble = (0..records.len()).find(|at| is_header(&records[*at], &records[..*at]))?;
-            Some(Layout { dialect, preamble })
+            let is_padded =
+                records[preamble].iter().any(|cell| cell.starts_with(b" ") && !cell.trim_ascii().is_empty());
+            Some(Layout { dialect: Dialect { is_padded, ..dialect }, preamble })
         });
         layouts.min_by_key(|layout| layout.preamble)
     }
@@ -117,6 +118,18 @@ fn reader<R: Read>(input: R, dialect: Dialect) -> Reader<R> {
     let mut builder = ReaderBuilder::new();
     builder.delimiter(dialect.delimiter).quoting(dialect.has_quoting).has_headers(false).flexible(true);
     builder.from_reader(input)
+}
+
+fn filled_cells(record: &ByteRecord) -> usize {
+    record.iter().filter(|cell| !cell.trim_ascii().is_empty()).count()
+}
+
+fn is_number(cell: &[u8]) -> bool {
+    !cell.is_empty() && cell.iter().all(u8::is_ascii_digit)
+}
+
+fn has_space_after_each(cell: &[u8], delimiter: u8) -> bool {
+    cell.split(|byte| *byte == delimiter).skip(1).all(|rest| rest.starts_with(b" "))
 }
 
 fn is_blank(record: &ByteRecord) -> bool {
@@ -132,21 +145,6 @@ fn column_name(cell: &[u8]) -> String {
     String::from_utf8_lossy(cell).trim().trim_matches('"').to_owned()
 }
 
-/// True if the name of a column, such as `expires_at` or `validUntil`, speaks of an expiry or a deletion.
-fn concerns_lifetime(name: &str) -> bool {
-    let mut words = String::new();
-    let mut is_after_lower_case = false;
-    for letter in name.chars() {
-        if is_after_lower_case && letter.is_uppercase() {
-            words.push(' ');
-        }
-        is_after_lower_case = letter.is_lowercase();
-        words.extend(letter.to_lowercase());
-    }
-    let mut words = words.split(|letter: char| !letter.is_alphabetic());
-    words.any(|word| LIFETIME_STEMS.iter().any(|stem| word.starts_with(stem)))
-}
-
 /// True if a header has a column `name`, which is in lower case.
 fn has_column(header: &ByteRecord, name: &str) -> bool {
     header.iter().any(|cell| column_name(cell).to_lowercase() == name)
@@ -157,38 +155,6 @@ fn has_needed_columns(header: &ByteRecord, key: Option<&RecordKey>) -> bool {
         Some(key) => has_column(header, &key.field.to_lowercase()),
         None => has_column(header, "key") && (has_column(header, "value") || has_column(header, "base64")),
     }
-}
-
-/// Returns the indexes of the fields in the bytes of a record that go on after their closing quote. The `csv` crate
-/// drops the quotes of such a field without an error.
-fn misquoted_fields(record: &[u8], delimiter: u8) -> Vec<usize> {
-    #[derive(Clone, Copy)]
-    enum Place {
-        Start,
-        Unquoted,
-        Quoted,
-        AfterQuote,
-    }
-    let mut misquoted = Vec::new();
-    let mut index = 0;
-    let mut place = Place::Start;
-    for &byte in record {
-        place = match (place, byte) {
-            (Place::Quoted, b'"') => Place::AfterQuote,
-            (Place::Quoted, _) | (Place::Start | Place::AfterQuote, b'"') => Place::Quoted,
-            (_, b'\r' | b'\n') => Place::Start,
-            _ if byte == delimiter => {
-                index += 1;
-                Place::Start
-            }
-            (Place::AfterQuote, _) => {
-                misquoted.push(index);
-                Place::Unquoted
-            }
-            _ => Place::Unquoted,
-        };
-    }
-    misquoted
 }
 
 /// A reader that keeps the bytes of the current record and limits its length. The `csv` crate does not show these
@@ -222,12 +188,12 @@ struct Column {
     /// The name of the column, which is in lower case unless the file has records.
     name: String,
     is_imported: bool,
-    /// The header has a space after the delimiter, so a space in front of a field may not belong to it.
-    is_padded: bool,
+    /// The header has spaces on both sides of its delimiters, as in `key | value`, and one follows this name.
+    has_trailing_spaces: bool,
 }
 
 pub(super) struct CsvParser<'a, R> {
-    reader: Reader<Recorder<Chain<R, &'static [u8]>>>,
+    reader: Reader<Recorder<Chain<Unpadded<R>, &'static [u8]>>>,
     layout: Layout,
     record_key: Option<&'a RecordKey>,
     /// True if rows and columns that are probably mistakes are accepted.
@@ -243,10 +209,6 @@ pub(super) struct CsvParser<'a, R> {
     /// The index of the column that has the key.
     key_column: usize,
     header_line: u64,
-    has_read_row: bool,
-    /// Each of these warnings is given once.
-    has_warned_of_header: bool,
-    has_warned_of_quotes: bool,
     warn: Box<dyn Fn(&str)>,
 }
 
@@ -258,7 +220,8 @@ impl<'a, R: Read> CsvParser<'a, R> {
         is_forced: bool,
         warn: Box<dyn Fn(&str)>,
     ) -> CsvParser<'a, R> {
-        let recorder = Recorder { input: input.chain(END_RECORD), pending: VecDeque::new(), offset: 0 };
+        let input = Unpadded::new(input, layout.dialect).chain(END_RECORD);
+        let recorder = Recorder { input, pending: VecDeque::new(), offset: 0 };
         CsvParser {
             reader: reader(recorder, layout.dialect),
             layout,
@@ -271,9 +234,6 @@ impl<'a, R: Read> CsvParser<'a, R> {
             columns: Vec::new(),
             key_column: 0,
             header_line: 0,
-            has_read_row: false,
-            has_warned_of_header: false,
-            has_warned_of_quotes: false,
             warn,
         }
     }
@@ -308,26 +268,68 @@ impl<'a, R: Read> CsvParser<'a, R> {
         Ok(has_record && !is_last)
     }
 
-    fn read_header(&mut self) -> Result<(), ParseError> {
+    /// Takes the current record as the header. `titles` are the records above it, each with its line.
+    fn read_header(&mut self, titles: &[(u64, ByteRecord)]) -> Result<(), ParseError> {
         self.header_line = self.first_line;
-        if self.layout.preamble > 0 {
-            (self.warn)(&match self.first_line - 1 {
-                1 => "line 1 is above the header, and is skipped".to_owned(),
-                last => format!("lines 1 to {last} are above the header, and are skipped"),
-            });
+        match self.record_key {
+            Some(key) => self.read_record_columns(&key.field)?,
+            None => self.read_row_columns()?,
         }
-        if self.record.get(0).is_some_and(|cell| column_name(cell).is_empty()) {
+        if !self.is_forced {
+            self.check_header(titles)?;
+        }
+        match self.header_line - 1 {
+            _ if titles.is_empty() => {}
+            1 => (self.warn)("line 1 is above the header, and is skipped"),
+            last => (self.warn)(&format!("lines 1 to {last} are above the header, and are skipped")),
+        }
+        if self.is_forced && self.columns[0].name.is_empty() {
             (self.warn)("the first column has no name, and is not imported");
         }
-        if !self.layout.dialect.has_quoting && self.record.as_slice().starts_with(b"\"") {
-            (self.warn)(
-                "the header is in quotes, which -format tsv keeps in keys and values; -format csv reads tabs too",
+        for (_, name) in self.unknown_columns() {
+            (self.warn)(&format!("the column {name:?} is not imported"));
+        }
+        Ok(())
+    }
+
+    /// Refuses a header with which data would be left out or changed.
+    fn check_header(&self, titles: &[(u64, ByteRecord)]) -> Result<(), ParseError> {
+        if let Some((line, _)) = titles.iter().find(|(_, title)| self.has_shape_of_row(title)) {
+            let why = format!(
+                "this looks like a row, but is above the header in line {}; move the header to the top, or skip all \
+                 lines above it with -force",
+                self.header_line
             );
+            return Err(ParseError { line: *line, column: 1, why });
         }
-        match self.record_key {
-            Some(key) => self.read_record_columns(&key.field),
-            None => self.read_row_columns(),
+        if !self.layout.dialect.has_quoting && self.record.as_slice().starts_with(b"\"") {
+            let why = "the header is in quotes, which -format tsv would keep in keys and values; -format csv reads tabs \
+                       too, and -force keeps the quotes";
+            return Err(self.parse_error(0, why));
         }
+        let (indexes, names): (Vec<usize>, Vec<&str>) = self.unknown_columns().unzip();
+        if let Some(&index) = indexes.first() {
+            let why = format!(
+                "a row has no column {:.300}, only key, value or base64, and ttl or ends for an expiry; -force leaves \
+                 out other columns, and {KEY_HINT}",
+                names.join(" or ")
+            );
+            return Err(self.parse_error(index, why));
+        }
+        Ok(())
+    }
+
+    /// True if a record above the header may be data. A title has one cell with text, or another width than a row.
+    fn has_shape_of_row(&self, record: &ByteRecord) -> bool {
+        let width_min = if self.record_key.is_some() { self.columns.len() } else { 2 };
+        filled_cells(record) >= 2 && (width_min..=self.columns.len()).contains(&record.len())
+    }
+
+    /// Returns the index and the name of each column that has a name, but is not imported.
+    fn unknown_columns(&self) -> impl Iterator<Item = (usize, &str)> {
+        let columns = self.columns.iter().enumerate();
+        let unknown = columns.filter(|(_, column)| !column.is_imported && !column.name.is_empty());
+        unknown.map(|(index, column)| (index, &*column.name))
     }
 
     fn read_row_columns(&mut self) -> Result<(), ParseError> {
@@ -337,22 +339,14 @@ impl<'a, R: Read> CsvParser<'a, R> {
         for (index, cell) in self.record.iter().enumerate() {
             let name = column_name(cell).to_lowercase();
             let is_imported = COLUMNS.contains(&&*name);
-            if !is_imported && !self.is_forced && concerns_lifetime(&column_name(cell)) {
-                let why = format!(
-                    "the column {name} is not supported; an expiry is called ttl or ends, and -force leaves it out"
-                );
-                return Err(self.parse_error(index, why));
-            }
             if is_imported && self.columns.iter().any(|column| column.name == name) {
                 return Err(self.parse_error(index, format!("there are two columns {name}")));
             }
             if name == "key" {
                 self.key_column = index;
             }
-            if !is_imported && !name.is_empty() {
-                (self.warn)(&format!("the column {name:?} is not imported"));
-            }
-            self.columns.push(Column { name, is_imported, is_padded: cell.starts_with(b" ") });
+            let has_trailing_spaces = self.layout.dialect.is_padded && cell.ends_with(b" ");
+            self.columns.push(Column { name, is_imported, has_trailing_spaces });
         }
         Ok(())
     }
@@ -366,7 +360,8 @@ impl<'a, R: Read> CsvParser<'a, R> {
             if is_imported && !names.insert(name.clone()) {
                 return Err(self.parse_error(index, format!("there are two columns {name:?}")));
             }
-            self.columns.push(Column { name, is_imported, is_padded: cell.starts_with(b" ") });
+            let has_trailing_spaces = self.layout.dialect.is_padded && cell.ends_with(b" ");
+            self.columns.push(Column { name, is_imported, has_trailing_spaces });
         }
         let exact = self.columns.iter().position(|column| column.name == field);
         let in_other_case = self.columns.iter().position(|column| column.name.to_lowercase() == field.to_lowercase());
@@ -377,8 +372,8 @@ impl<'a, R: Read> CsvParser<'a, R> {
         Ok(())
     }
 
-    /// Refuses the current record if it is probably not what its author meant, and warns if it may not be.
-    fn check_misreading(&mut self) -> Result<(), ParseError> {
+    /// Refuses the current record if it is probably not what its author meant.
+    fn check_misreading(&self) -> Result<(), ParseError> {
         let CsvParser { first_line, last_line, header_line, .. } = *self;
         if self.is_header() {
             let why = format!(
@@ -387,61 +382,62 @@ impl<'a, R: Read> CsvParser<'a, R> {
             );
             return Err(self.parse_error(0, why));
         }
-        if first_line < last_line && self.has_joined_rows(JOINED_LINES_MIN) {
+        if first_line < last_line && self.has_joined_rows() {
             let why = format!(
                 "lines {first_line} to {last_line} look like rows, but quotes join them into one; remove a stray \
                  quote, or import them as one row with -force"
             );
             return Err(self.parse_error(0, self.layout.dialect.with_hint(&why)));
         }
-        if !self.has_warned_of_header && self.looks_like_header() {
-            self.has_warned_of_header = true;
-            (self.warn)(&format!(
-                "line {first_line} looks like a header, but is read as a row, because line {header_line} was taken \
-                 for the header; if that is a title, remove it"
-            ));
-        }
-        if !self.has_warned_of_quotes && first_line < last_line && self.looks_like_several_rows() {
-            self.has_warned_of_quotes = true;
-            let text = format!("lines {first_line} to {last_line} look like rows, but quotes join them into one");
-            (self.warn)(&self.layout.dialect.with_hint(&text));
+        let mut unnamed = self.record.iter().zip(&self.columns).take_while(|(_, column)| column.name.is_empty());
+        if let Some(index) = unnamed.position(|(cell, _)| !cell.is_empty() && !is_number(cell)) {
+            let why = "the header has no name for this field, which is not a row number; name the column, or leave it \
+                       out with -force";
+            return Err(self.parse_error(index, why));
         }
         Ok(())
     }
 
-    /// True for the real header right below a title, and for the header of a file that was appended.
+    /// True for the real header below a title that was taken for it, and for the header of a file that was appended.
     fn is_header(&self) -> bool {
-        let mut cells = self.record.iter().zip(&self.columns);
-        let repeats_header = self.columns.len() > 1
-            && self.is_key_name()
-            && cells.all(|(cell, column)| column_name(cell).to_lowercase() == column.name.to_lowercase());
-        repeats_header || !self.has_read_row && has_needed_columns(&self.record, self.record_key)
-    }
-
-    /// True if the key of the current record is the name of its column.
-    fn is_key_name(&self) -> bool {
-        let key_name = self.columns[self.key_column].name.as_bytes();
-        self.record.get(self.key_column).is_some_and(|cell| cell.eq_ignore_ascii_case(key_name))
-    }
-
-    /// True for a record that may be a header, but may as well be a row that has the name of a column as a value.
-    fn looks_like_header(&self) -> bool {
+        if !has_needed_columns(&self.record, self.record_key) {
+            return false;
+        }
+        let named = self.columns.iter().filter(|column| !column.name.is_empty());
+        if self.record_key.is_none()
+            || named.filter(|column| has_column(&self.record, &column.name.to_lowercase())).count() > 1
+        {
+            return true;
+        }
+        // One name alone may be a value, such as the country `ID` in a file whose key is `id`.
+        let key = &self.record[self.key_column];
+        let has_numbers = key.iter().any(u8::is_ascii_digit) || self.record.iter().any(is_number);
         let is_near_top = self.first_line <= self.header_line + IMPORT_HEADER_ROWS_MAX as u64;
-        (is_near_top || self.is_key_name()) && has_needed_columns(&self.record, self.record_key)
+        // A title such as `Sorted by,id` does not begin with the name.
+        let may_follow_title = is_near_top && self.key_column > 0;
+        !has_numbers && (may_follow_title || key == self.columns[self.key_column].name.as_bytes())
     }
 
-    /// True if a field has a tab that would separate fields, or if the lines of the record have the width of a row.
-    fn looks_like_several_rows(&self) -> bool {
-        self.layout.dialect.delimiter == b'\t' && self.record.as_slice().contains(&b'\t') || self.has_joined_rows(2)
-    }
-
-    /// True if the record has at least `lines_min` lines that are not empty, and nearly all have the width of a row.
-    fn has_joined_rows(&self, lines_min: usize) -> bool {
-        let delimiter = self.layout.dialect.delimiter;
+    /// True if the lines of the current record are probably rows, which a stray quote has joined.
+    fn has_joined_rows(&self) -> bool {
+        let Dialect { delimiter, is_padded, .. } = self.layout.dialect;
+        if delimiter == b'\t' && self.record.as_slice().contains(&b'\t') {
+            return true;
+        }
         let lines = self.record_bytes.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
-        let widths: Vec<usize> = lines.map(|line| line.split(|byte| *byte == delimiter).count()).collect();
-        let rows = widths.iter().filter(|width| **width == self.columns.len()).count();
-        widths.len() >= lines_min && rows * 100 >= widths.len() * JOINED_ROWS_PERCENT_MIN
+        let lines: Vec<&[u8]> = lines.collect();
+        let is_row = |line: &[u8]| line.split(|byte| *byte == delimiter).count() == self.columns.len();
+        match lines[..] {
+            [] | [_] => false,
+            [first, second] => {
+                // In text, such as an address that ends with `Springfield, IL`, a space follows each comma.
+                let is_text = !is_padded && self.record.iter().all(|cell| has_space_after_each(cell, delimiter));
+                // Whoever has doubled a quote has also meant those around it.
+                let is_escaped = self.record_bytes.windows(2).any(|pair| pair == b"\"\"");
+                is_row(first) && is_row(second) && !is_text && !is_escaped
+            }
+            _ => lines.iter().filter(|line| is_row(line)).count() * 100 >= lines.len() * JOINED_ROWS_PERCENT_MIN,
+        }
     }
 
     fn utf8<'c>(&self, index: usize, cell: &'c [u8]) -> Result<&'c str, ParseError> {
@@ -451,8 +447,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
     /// Returns the imported fields of the current record, each with its index and its column.
     fn imported_fields(&self) -> Result<Vec<(usize, &Column, &str)>, ParseError> {
         let dialect = self.layout.dialect;
-        let misquoted =
-            if dialect.has_quoting { misquoted_fields(&self.record_bytes, dialect.delimiter) } else { Vec::new() };
+        let misquoted = misquoted_fields(&self.record_bytes, dialect);
         // pandas and R write their index in unnamed columns at the front.
         let index_columns = self.columns.iter().take_while(|column| column.name.is_empty()).count();
         let mut fields = Vec::new();
@@ -472,9 +467,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
             }
             let Some(column) = column else { continue };
             let text = self.utf8(index, cell)?;
-            if column.is_padded && text.starts_with(' ') {
-                return Err(self.parse_error(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
-            }
+            let text = if column.has_trailing_spaces { text.trim_end_matches(' ') } else { text };
             fields.push((index, column, text));
         }
         Ok(fields)
@@ -488,7 +481,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
         }
         let members: Vec<String> =
             fields.iter().map(|(_, column, text)| format!("{}:{}", json!(column.name), json!(text))).collect();
-        let id = self.utf8(self.key_column, &self.record[self.key_column])?;
+        let (_, _, id) = fields.iter().find(|(index, ..)| *index == self.key_column).expect("the key is imported");
         key.row(id, format!("{{{}}}", members.join(","))).map_err(|why| self.parse_error(self.key_column, why))
     }
 
@@ -523,7 +516,7 @@ impl<'a, R: Read> CsvParser<'a, R> {
 
 impl<R: Read> Parser for CsvParser<'_, R> {
     fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
-        let mut skipped = 0;
+        let mut titles = Vec::new();
         while self.read_record()? {
             let has_header = !self.columns.is_empty();
             if is_blank(&self.record) || !has_header && is_delimiter_line(&self.record) {
@@ -535,7 +528,6 @@ impl<R: Read> Parser for CsvParser<'_, R> {
                 if !self.is_forced {
                     content = content.and_then(|row| self.check_misreading().map(|()| row));
                 }
-                self.has_read_row = true;
                 // The names of the columns make the value of a record longer than its line.
                 let bytes = match &content {
                     Ok(ExportLine::Row(Row { value: Some(value), .. })) => bytes.max(value.len()),
@@ -543,11 +535,11 @@ impl<R: Read> Parser for CsvParser<'_, R> {
                 };
                 return Ok(Some(Parsed::new(content, bytes, &self.record_bytes)));
             }
-            if skipped < self.layout.preamble {
-                skipped += 1;
+            if titles.len() < self.layout.preamble {
+                titles.push((self.first_line, self.record.clone()));
                 continue;
             }
-            self.read_header()?;
+            self.read_header(&titles)?;
         }
         if self.columns.is_empty() {
             Err(ParseError { line: 1, column: 1, why: "the file is empty".to_owned() })

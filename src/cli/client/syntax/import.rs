@@ -55,7 +55,7 @@ fn row_flags() -> Vec<Flag> {
         switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
         switch(
             "force",
-            "accept probable mistakes: a -key that is not unique, CSV rows that look like a header or like several rows, and CSV columns that look like an expiry, which are left out; with -follow, keys beside an earlier copy that the source lacks, and a Redis that hides its settings",
+            "accept probable mistakes: a -key that is not unique, CSV rows that look like a header or like several rows, and unknown CSV columns or rows above the header, which are left out; with -follow, keys beside an earlier copy that the source lacks, and a Redis that hides its settings",
         ),
         flag("w", "number", "", "number of replicas that must store each write [a majority]"),
         CONSISTENCY,
