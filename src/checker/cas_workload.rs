@@ -1,14 +1,14 @@
-//! Pure. The compare-and-set workload: a mix of conditional writes, plain writes, expiring values and reads on a few
-//! keys, all with majority quorums.
+//! Pure. The compare-and-set workload: a mix of conditional writes, plain writes, expiring values, reads and scans on
+//! a few keys, all with majority quorums.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::client_request::ClientRequest;
-use super::encoding::Encoding;
+use super::encoding::{Encoding, value_in};
 use super::linearizability::{Call, CallResult, Change};
 use super::record::{Outcome, ReadKind};
-use super::request::Operation;
+use super::request::{Operation, Rows};
 use super::response::{Reply, value_got, write_outcome};
 use crate::base::condition::Condition;
 use crate::base::consistency::ConsistencyLevel;
@@ -22,6 +22,8 @@ pub(crate) const FIRST_KEY: u16 = 60_000;
 /// One client of the compare-and-set workload.
 pub(crate) struct CasWorkload {
     pub rng: fastrand::Rng,
+    /// True if some of the reads are scans of one key.
+    pub has_scans: bool,
     encoding: Encoding,
     /// The version of each key that this client received last.
     known: BTreeMap<u16, Version>,
@@ -40,6 +42,21 @@ impl CasOp {
     pub(crate) fn get(key: u16) -> CasOp {
         CasOp { key, operation: Operation::get(key, ReadKind::Get), write: None }
     }
+
+    fn scan(key: u16) -> CasOp {
+        CasOp { key, operation: Operation::Scan(Rows { from: key, to: key, rows_max: None }), write: None }
+    }
+
+    fn is_scan(&self) -> bool {
+        matches!(self.operation, Operation::Scan(_))
+    }
+}
+
+/// A line of a scan with `format=ndjson`.
+#[derive(serde::Deserialize)]
+struct ScannedRow {
+    value: String,
+    version: String,
 }
 
 impl CasWorkload {
@@ -47,6 +64,7 @@ impl CasWorkload {
     pub(crate) fn new(id: u16, seed: u64, encoding: Encoding) -> CasWorkload {
         CasWorkload {
             rng: fastrand::Rng::with_seed(seed.wrapping_mul(41) ^ u64::from(id)),
+            has_scans: true,
             encoding,
             known: BTreeMap::new(),
         }
@@ -56,6 +74,7 @@ impl CasWorkload {
     pub(crate) fn next(&mut self, key: u16, value: u64) -> CasOp {
         let known = self.known.get(&key).filter(|version| **version > Version::ZERO);
         let condition = match self.rng.u8(..20) {
+            0..2 if self.has_scans => return CasOp::scan(key),
             0..6 => return CasOp::get(key),
             6..10 => None,
             10..16 => Some(known.map_or(Condition::Absent, |version| Condition::Is(*version))),
@@ -80,6 +99,9 @@ impl CasWorkload {
             request.target.extend(condition.map(|condition| format!("&if={condition}")));
             request.target.extend(ttl.map(|ttl| format!("&ttl={}", ttl.as_secs())));
         }
+        if op.is_scan() {
+            request.target.push_str("&format=ndjson");
+        }
         request
     }
 
@@ -96,6 +118,7 @@ impl CasWorkload {
             Reply::Nonsense(text) => return Err(text.clone()),
             Reply::Lost => write.map(|_| CallResult::Wrote(Outcome::Unknown)),
             Reply::Unasked => None,
+            Reply::Answer { status: 200, body, .. } if op.is_scan() => self.scanned(body)?,
             Reply::Answer { status, version, body } => {
                 self.known.extend(version.map(|version| (key, version)));
                 let named = version.unwrap_or_default();
@@ -110,5 +133,16 @@ impl CasWorkload {
             }
         };
         Ok(result.map(|result| Call { key, invoke, complete, write, told: result }))
+    }
+
+    /// Returns what a scan of one key has seen. An empty answer names no version, and so has no place in the order.
+    fn scanned(&self, body: &[u8]) -> Result<Option<CallResult>, String> {
+        if body.is_empty() {
+            return Ok(None);
+        }
+        let row: ScannedRow = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        let value = value_in(row.value.as_bytes(), self.encoding.value_bytes_max)?;
+        let version = Version::parse(row.version.as_bytes()).ok_or("an invalid version")?;
+        Ok(Some(CallResult::Saw(Some(value), version)))
     }
 }

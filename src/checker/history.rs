@@ -12,7 +12,7 @@
 //!   refused. A value always has the same version, and no two writes of a key share a version.
 //! - If R + W > N, a read of R replicas returns what W replicas have acknowledged, or something newer. The same holds
 //!   for a value that an earlier read has returned: it is on at least one replica, or on half of the replicas if a
-//!   majority `get` returned it (on N - R + 1 unless [`Rules::ordered`]).
+//!   majority read returned it (on N - R + 1 unless [`Rules::ordered`]).
 //! - A write to a majority is newer than every write that a majority acknowledged before it began ([`Rules::ordered`]).
 //! - A `local_quorum` read returns what a `local_quorum` write in the same zone has acknowledged, or something newer,
 //!   and of two such writes the later is newer.
@@ -341,8 +341,8 @@ impl<'h> Register<'h> {
         let is_write = matches!(earlier.act, RecordedOp::Write { .. });
         let held_by = match earlier.act {
             RecordedOp::Write { .. } => earlier.quorum,
-            // A majority `get` responds only once this many replicas hold the row that it returns.
-            RecordedOp::Read { how: ReadKind::Get, .. } if 2 * earlier.quorum > replication_factor => {
+            // A majority `get` or scan responds only once this many replicas hold the row that it returns.
+            RecordedOp::Read { how: ReadKind::Get | ReadKind::Scan, .. } if 2 * earlier.quorum > replication_factor => {
                 if self.rules.ordered {
                     replication_factor.div_ceil(2)
                 } else {

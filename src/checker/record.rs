@@ -51,7 +51,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadKind {
     Get,
-    /// A scan, which does no read repair before it responds, and returns no versions.
+    /// A scan, which returns no versions.
     Scan,
     /// A read of a single replica, after all hints for it must have been delivered.
     Healed,
@@ -76,8 +76,8 @@ pub(crate) struct Rules {
     pub ordered: bool,
     /// A `get` that finds a tombstone reports its version.
     pub deletions_told: bool,
-    /// The membership may change. A row that only a minority read or a scan has returned may then be on a replica that
-    /// is dropped.
+    /// The membership may change. A row that only a minority read has returned may then be on a replica that is
+    /// dropped.
     pub moves: bool,
 }
 

@@ -48,10 +48,10 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 impl CasClient {
     fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> CasClient {
         let encoding = Encoding { keys: Keys::Prefixed("c".to_owned()), value_bytes_max: plan.value_bytes_max };
-        CasClient {
-            client: ConditionalClient::new(cluster, FIRST_ID + id, plan, recorder),
-            workload: cas_workload::CasWorkload::new(id, plan.seed, encoding),
-        }
+        let mut workload = cas_workload::CasWorkload::new(id, plan.seed, encoding);
+        // The pages of the previous release do not report promises.
+        workload.has_scans = !plan.mixes_releases();
+        CasClient { client: ConditionalClient::new(cluster, FIRST_ID + id, plan, recorder), workload }
     }
 
     async fn work(mut self) {

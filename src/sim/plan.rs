@@ -294,14 +294,12 @@ impl Plan {
             self.write_quorum = self.replication_factor / 2 + 1;
             self.read_quorum = self.write_quorum;
             self.op_mix.explicit = 0;
-            // A scan can return a row that only one replica has, without repairing the others.
-            self.op_mix.scan = 0;
         }
         self.with_flip(rng)
     }
 
     /// Adds a permanently flipped bit to a quarter of the plans that can tolerate it and lose no disk. Like a lost
-    /// disk, it needs majority quorums and no scans.
+    /// disk, it needs majority quorums.
     fn with_flip(mut self, rng: &mut fastrand::Rng) -> Plan {
         let able = self.replication_factor >= 3 && self.victim.is_none() && !self.faults.are_none();
         if able && !self.faults.new_disk && rng.u8(..4) == 0 {
@@ -309,7 +307,6 @@ impl Plan {
             self.write_quorum = self.replication_factor / 2 + 1;
             self.read_quorum = self.write_quorum;
             self.op_mix.explicit = 0;
-            self.op_mix.scan = 0;
             // Small memtables and large values ensure that tables are written.
             self.options.memtable_bytes = 2 << 10;
             self.value_bytes_max = 2_000;
@@ -399,6 +396,12 @@ impl Plan {
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum,
         }
+    }
+
+    /// True if a node announces the protocol of the previous release at every other start, as in every fifth seed. A
+    /// secret would reveal the changed handshake.
+    pub(super) fn mixes_releases(&self) -> bool {
+        self.seed % 5 == 2 && !self.secret
     }
 
     pub(super) fn tolerance(&self) -> Tolerance {

@@ -107,7 +107,8 @@ fn overlapping_quorums_see_what_was_acknowledged_or_something_newer() {
 fn majority_reads_are_monotonic() {
     let back = "0-1 put #1 v5, 0-9 put #2 open, 2-3 get #2 v6, 4-5 get #1 v5";
     assert_violation(&THREE_REPLICAS, back, "was over when");
-    for unproven in ["scan #2", "get q1 #2 v6", "get q3 #2 v6"] {
+    assert_violation(&THREE_REPLICAS, &back.replace("get #2 v6", "scan #2, 6-7 get #2 v6"), "was over when");
+    for unproven in ["scan q1 #2", "get q1 #2 v6", "get q3 #2 v6"] {
         let history = format!("0-1 put #1 v5, 0-9 put #2 open, 2-3 {unproven}, 4-5 get #1 v5, 6-7 get #2 v6");
         assert_valid(&THREE_REPLICAS, &history);
         let all = history.replace("4-5 get", "4-5 get q3");

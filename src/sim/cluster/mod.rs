@@ -202,10 +202,10 @@ impl SimCluster {
         }
     }
 
-    /// In every fifth seed, one node announces the protocol of the previous release at every other start. Its peers
-    /// then send it only what that release knows. A secret would reveal the changed handshake.
+    /// Lets one node announce the protocol of the previous release at every other start, if the plan says so. Its peers
+    /// then send it only what that release knows.
     fn announce_release(&self, node: u16) {
-        if self.plan.seed % 5 == 2 && node == 2 && !self.plan.secret {
+        if self.plan.mixes_releases() && node == 2 {
             let is_previous = self.node(node).starts.is_multiple_of(2);
             let version = if is_previous { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
             let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());

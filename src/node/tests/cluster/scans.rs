@@ -1,6 +1,7 @@
 //! Tests of scans over replicas that hold many tombstones, and that disagree about them.
 
 pub(super) mod key_groups;
+mod unsettled;
 mod versions;
 
 use serde_json::{Value, json};

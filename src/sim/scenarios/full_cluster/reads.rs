@@ -1,6 +1,8 @@
 //! The requests that must succeed on full disks while all members are up, whichever writes have failed.
 
-use serde_json::json;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
 
 use super::{Remedy, Scenario, TTL, value_of};
 use crate::http::Method;
@@ -29,15 +31,26 @@ impl Scenario {
     pub(super) fn check_reads(&mut self) -> Result<(), Violation> {
         for key in self.late_keys.clone() {
             self.require(Method::Get, &format!("/kv/{key}?consistency=one"), None, &[200, 404])?;
+            self.check_quorum_scan(&key)?;
             self.check_quorum_read(&key)?;
         }
         let keys = json!({"keys": self.late_keys}).to_string();
         let key = self.late_keys[self.rng.usize(..self.late_keys.len())].clone();
         for consistency in ["one", "quorum"] {
             self.require(Method::Post, &format!("/mget?consistency={consistency}"), Some(&keys), &[200])?;
-            self.require(Method::Get, &format!("/scan?start={key}&end={key}&consistency={consistency}"), None, &[200])?;
         }
+        self.require(Method::Get, &format!("/scan?start={key}&end={key}&consistency=one"), None, &[200])?;
         Ok(())
+    }
+
+    fn check_quorum_scan(&mut self, key: &str) -> Result<(), Violation> {
+        let target = format!("/scan?start={key}&end={key}&consistency=quorum");
+        let (200, body) = self.require(Method::Get, &target, None, &[200])? else {
+            return Ok(());
+        };
+        let rows: Value = serde_json::from_slice(&body).expect("a scan returns JSON");
+        let value = rows[key]["base64"].as_str().map(|text| STANDARD.decode(text).expect("it is Base64"));
+        self.record_read(key, "quorum", value)
     }
 
     pub(super) fn check_quorum_read(&mut self, key: &str) -> Result<(), Violation> {

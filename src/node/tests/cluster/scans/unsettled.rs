@@ -1,0 +1,79 @@
+//! Tests of majority scans that meet keys on which the replicas differ.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::node::tests::client::{get, post};
+use crate::node::tests::cluster::fixture::{A, B, C, SETTLE_TIME, TestCluster, ip_of, with_majorities};
+
+/// Sends these requests to A while it is alone, and loses their hints. B then returns, and C stays down.
+fn write_only_to_a(cluster: &TestCluster, requests: &[String]) {
+    cluster.stop(B);
+    cluster.stop(C);
+    for request in requests {
+        let response = cluster.request(A, request);
+        assert!(response.starts_with("200 "), "{response}");
+    }
+    cluster.stop(A);
+    cluster.lose_hints(A);
+    cluster.boot(A);
+    cluster.boot(B);
+    cluster.world.run_for(SETTLE_TIME);
+}
+
+fn replace_a_by_c(cluster: &TestCluster) {
+    cluster.world.kill(ip_of(A));
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+}
+
+#[test]
+fn what_a_majority_scan_has_shown_outlasts_the_only_replica_that_had_it() {
+    for (node, query, expected) in [
+        (A, "", r#"{"a/changed":"new","b/added":"new"}"#),
+        (B, "", r#"{"a/changed":"new","b/added":"new"}"#),
+        (B, "reverse&limit=5&keys", r#"["b/added","a/changed"]"#),
+        (A, "count", r#"{"count":2}"#),
+        (B, "delimiter=/&keys", r#"{"prefixes":["a/","b/"],"keys":[]}"#),
+    ] {
+        let cluster = with_majorities(0).started();
+        for key in ["a/changed", "c/deleted"] {
+            cluster.expect(A, &format!("PUT /kv/{key}?w=3"), "old", "200");
+        }
+        let items = json!({"items": [
+            {"key": "a/changed", "value": "new"},
+            {"key": "b/added", "value": "new"},
+            {"key": "c/deleted", "delete": true},
+        ]});
+        write_only_to_a(&cluster, &[post("/batch?w=1", &items.to_string())]);
+        assert_eq!(cluster.request(node, &get(&format!("/scan?{query}"))), format!("200 {expected}\n"));
+        replace_a_by_c(&cluster);
+        cluster.expect(C, "PUT /kv/b/added?if=absent", "taken", "412");
+        cluster.expect(C, "GET /kv/a/changed", "", "200 new");
+        cluster.expect(C, "GET /kv/c/deleted", "", "404");
+    }
+}
+
+#[test]
+fn the_deletion_of_a_prefix_leaves_no_key_that_only_one_replica_had_deleted() {
+    let cluster = with_majorities(0).started();
+    cluster.expect(A, "PUT /kv/job:1?w=3", "old", "200");
+    write_only_to_a(&cluster, &[post("/delete?key=job:1&w=1", "")]);
+    cluster.expect(B, "POST /delete?prefix=job:", "", "200");
+    replace_a_by_c(&cluster);
+    cluster.expect(C, "GET /kv/job:1", "", "404");
+}
+
+/// Each of these keys takes a round trip and a sync, so one after the other they would take over 20 s.
+#[test]
+fn many_keys_on_which_replicas_differ_are_read_side_by_side() {
+    const KEYS: usize = 400;
+    let cluster = with_majorities(0).started();
+    let items: Vec<_> = (0..KEYS).map(|number| json!({"key": format!("job:{number:04}"), "value": "v"})).collect();
+    write_only_to_a(&cluster, &[post("/batch?w=1", &json!({"items": items}).to_string())]);
+    cluster.world.disk(ip_of(B)).slow_down(Duration::from_millis(50));
+    let began = cluster.world.now();
+    cluster.expect(A, "GET /scan?count", "", &format!("200 {{\"count\":{KEYS}}}"));
+    assert!(cluster.world.now() - began < Duration::from_secs(4), "{:?}", cluster.world.now() - began);
+}
