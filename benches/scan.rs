@@ -1,5 +1,5 @@
-//! Measures a scan of 100 rows below the HTTP layer: microseconds to read a page from the store, and to merge that page
-//! into the response. Each figure is the median of batches that are short enough not to be interrupted.
+//! Measures the microseconds that a store takes to read a page of 100 rows. Each figure is the median of batches that
+//! are short enough not to be interrupted.
 //!
 //! `cargo bench --bench scan`. The disk is simulated, so that nothing but the processor is measured; all blocks are
 //! in the cache.
@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use kvstore::base::record::{Entry, Row, State};
 use kvstore::base::scan::{Page, ScanRange};
 use kvstore::base::version::Version;
-use kvstore::cluster::merge::{Merge, Next};
 use kvstore::rt::Rt;
 use kvstore::rt::sim::World;
 use kvstore::store::Store;
@@ -34,7 +33,7 @@ fn main() {
     world.disk(1).write(&dir.join(path), &bytes);
     let rt = world.boot(1, 1).remove(0);
     println!("{KEYS} keys of 17 bytes, values of 100, {ROWS} rows from anywhere");
-    println!("{:<44}{:>8}{:>8}", "", "page µs", "merge µs");
+    println!("{:<44}{:>8}", "", "page µs");
     world.run(&rt, measure_all(&rt, dir));
 }
 
@@ -88,7 +87,6 @@ fn key_of(n: u64) -> String {
 
 async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
     let mut pages = Vec::new();
-    let mut merges = Vec::new();
     for _ in 0..SAMPLES {
         let ranges: Vec<ScanRange> = (0..SCANS_PER_SAMPLE)
             .map(|_| ScanRange {
@@ -103,25 +101,8 @@ async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
             found.push(page.expect("readable"));
         }
         pages.push(start.elapsed().as_secs_f64() * 1e6 / SCANS_PER_SAMPLE as f64);
-        let start = Instant::now();
-        found.into_iter().for_each(merge);
-        merges.push(start.elapsed().as_secs_f64() * 1e6 / SCANS_PER_SAMPLE as f64);
+        black_box(found);
     }
-    let median = |times: &mut Vec<f64>| {
-        times.sort_by(f64::total_cmp);
-        times[times.len() / 2]
-    };
-    println!("{what:<44}{:>8.2}{:>8.2}", median(&mut pages), median(&mut merges));
-}
-
-fn merge(page: Page) {
-    let mut merge = Merge::new(1);
-    merge.next_page_request().expect("the only stream");
-    merge.add(0, page.rows, page.resume).expect("in order");
-    for _ in 0..ROWS {
-        let Next::Row(row) = merge.next() else {
-            unreachable!("the page has that many rows");
-        };
-        black_box(row);
-    }
+    pages.sort_by(f64::total_cmp);
+    println!("{what:<44}{:>8.2}", pages[pages.len() / 2]);
 }

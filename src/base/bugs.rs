@@ -32,7 +32,7 @@ pub(crate) enum Bug {
     HintAcknowledges,
     /// Read repair skips tombstones, so a key that was reported as deleted is found again.
     TombstoneUnrepaired,
-    /// Replicas omit tombstones from scan pages, so a scan returns a deleted key that one replica still holds.
+    /// A scan forgets that replicas omit their tombstones, and returns a deleted key that one replica still holds.
     TombstonesOmitted,
     /// A hint is dropped although the replica has not received it, so that replica stays stale permanently.
     HintForgotten,
@@ -319,8 +319,10 @@ pub(crate) enum Bug {
     FastCommitIgnoresPromises,
     /// A commit skips its prepare phase although the members have changed since its pending record.
     FastCommitInLaterEpoch,
-    /// A scan returns a row of which it has only the key and the version.
-    ValuelessRowReturned,
+    /// A majority scan shows a row that only some of its replicas have, without writing it back.
+    ScanShowsMinorityRow,
+    /// A majority scan shows a row although a replica has promised a higher ballot.
+    ScanIgnoresPromise,
 }
 
 thread_local! {

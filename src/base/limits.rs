@@ -317,6 +317,8 @@ pub(crate) const SCAN_PAGE_BYTES: usize = 64 << 10;
 pub(crate) const JOINED_PAGES_MAX: usize = 4;
 /// No further page is joined to a response that has taken this long, so that a busy replica still answers in time.
 pub(crate) const JOINED_PAGES_TIME_MAX: Duration = Duration::from_millis(20);
+/// The number of keys that one scan reads by themselves at the same time, as where replicas differ.
+pub(crate) const SCAN_KEY_READS_MAX: usize = 64;
 /// The number of scans on one core that may ask for joined pages.
 pub(crate) const SCANS_WITH_JOINED_PAGES_MAX: usize = 4;
 /// The maximum bytes of rows that all scans of a core hold together. It is needed because a page has at least one row,

@@ -41,6 +41,8 @@ pub struct ScanRange {
     /// If set, only the rows that are live at this time or have an intent are returned, whatever `with_tombstones`
     /// says, and blocks without such a row are not read.
     pub live_at_ms: Option<u64>,
+    /// If true, a key with an open Paxos promise is returned as a tombstone, whatever row it has.
+    pub marks_promises: bool,
     /// Rows with an earlier timestamp (`Version::hlc`) are left out, and tables without a later row are not read.
     pub since: u64,
     pub projection: Projection,

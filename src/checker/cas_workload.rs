@@ -135,12 +135,14 @@ impl CasWorkload {
         Ok(result.map(|result| Call { key, invoke, complete, write, told: result }))
     }
 
-    /// Returns what a scan of one key has seen. An empty answer names no version, and so has no place in the order.
+    /// Returns what a scan of one key has seen. An absent key has no version, and so has no place in the order.
     fn scanned(&self, body: &[u8]) -> Result<Option<CallResult>, String> {
-        if body.is_empty() {
+        let text = str::from_utf8(body).map_err(|error| error.to_string())?;
+        // The last line only marks the end.
+        let [line, _] = text.lines().collect::<Vec<_>>()[..] else {
             return Ok(None);
-        }
-        let row: ScannedRow = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+        };
+        let row: ScannedRow = serde_json::from_str(line).map_err(|error| error.to_string())?;
         let value = value_in(row.value.as_bytes(), self.encoding.value_bytes_max)?;
         let version = Version::parse(row.version.as_bytes()).ok_or("an invalid version")?;
         Ok(Some(CallResult::Saw(Some(value), version)))

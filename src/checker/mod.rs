@@ -23,7 +23,7 @@ pub mod live;
 pub(crate) mod local_quorum;
 mod order_graph;
 pub(crate) mod past;
-pub(crate) mod record;
+pub mod record;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod transactions;

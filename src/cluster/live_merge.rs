@@ -1,61 +1,62 @@
-//! Pure. Merges the pages of a scan from replicas that leave out their tombstones and expired values, and decides when
-//! those rows are needed after all.
+//! Pure. Merges the pages of a scan into its live rows, and finds the keys that the pages alone cannot settle.
 //!
 //! ```text
-//!  replica A:  a3      c5  d2  | upto f                 a: both have a row, and the newer one wins
-//!  replica B:  a3          d4  | upto h, omits rows     c: disputed, because B may have omitted a newer tombstone
+//!  replica A:  a3  b5  c5      | upto f      a: both have the same row, so the scan shows it
+//!  replica B:  a3  b4      d4  | upto h      b, c, d: the replicas differ, so each key is read as by a GET
 //! ```
 //!
-//! A key is disputed if its newest row is live, and a stream that covers the key has returned no row for it in a page
-//! that omits rows. In every other case the omitted rows cannot change the result. The driver resolves a dispute by
-//! reading again from that key on, from a whole quorum and with tombstones. The key is thus decided exactly as if the
-//! scan had begun there, and the first answers play no part.
+//! Replicas leave out their tombstones and expired values. The driver reads each *unsettled* key by itself, and the
+//! result takes the key's place in the order. Which keys are unsettled depends on the [`Isolation`]:
 //!
-//! A stream may also leave out its values, if an earlier stream reads the same keys with theirs. A key is then disputed
-//! too if its newest row is live, and comes without its value.
+//! | The scan reads | A key is unsettled if |
+//! |---|---|
+//! | a majority | its replicas differ, it has an intent, or a replica has marked it for an open promise |
+//! | fewer replicas | a replica has returned no row for it, and may have omitted a newer tombstone |
+//! | the past | its row may not be the one of that time |
 //!
-//! After a dispute, each stream keeps asking for everything until one of its pages passes without a disagreement. A
-//! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
-//!
-//! Replicas never leave out a row with an intent. If it is the newest of its key, a majority scan reads that key by
-//! itself, and continues with the result.
+//! A stream may leave out its values if an earlier stream reads the same keys with theirs. In any scan, a key is then
+//! unsettled too if its newest row comes without its value.
 
-use super::merge::{InvalidPage, Merge, Progress};
+mod backlog;
+
+use self::backlog::Backlog;
+use super::merge::{InvalidPage, Merge, Step};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::record::{Entry, Row};
-use crate::base::rows::Rows;
-use crate::base::scan::{Direction, Projection};
+use crate::base::scan::{Direction, Page, Projection};
 use crate::base::version::Version;
 
-/// The merge of a scan from its start, or from its last dispute, on.
+/// The merge of one scan.
 pub(crate) struct LiveMerge {
     partitioner: Partitioner,
     merge: Merge,
     direction: Direction,
     /// Values that have expired by this time are not live.
     now_ms: u64,
-    /// True if the merge begins at a disputed key.
-    resolves_dispute: bool,
     pub isolation: Isolation,
-    locked: Option<Locked>,
     streams: Vec<Stream>,
-    /// The streams that have omitted rows.
-    omitting: Vec<usize>,
+    /// The most streams that read any one key. If that many have returned the same row, none of them differs.
+    streams_per_key_max: usize,
+    backlog: Backlog,
+    /// The number of keys that were received, and left out because they are not live.
+    dead_keys: u64,
 }
 
-/// What a scan sees of transactions, which decides the keys that the merge reports as locked.
+/// What a scan promises about each of its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Isolation {
-    IgnoresIntents,
-    WaitsForIntents,
-    /// The scan shows the rows of this time.
+    /// The row is the newest one of the replicas that were asked. An intent on it is ignored.
+    Newest,
+    /// The row is one that a majority read could return, so it is never undone.
+    Majority,
+    /// The row is that of this time.
     Snapshot(Version),
 }
 
 impl Isolation {
-    pub(crate) fn of_present(waits_for_intents: bool) -> Isolation {
-        if waits_for_intents { Isolation::WaitsForIntents } else { Isolation::IgnoresIntents }
+    pub(crate) fn of_present(is_majority: bool) -> Isolation {
+        if is_majority { Isolation::Majority } else { Isolation::Newest }
     }
 
     /// Returns the time of a scan of the past.
@@ -64,25 +65,11 @@ impl Isolation {
     }
 }
 
-/// The state of a key for whose intent the merge has stopped.
-enum Locked {
-    Awaited(Box<[u8]>),
-    /// The live row that has been read in its place.
-    Resolved {
-        row: Rows,
-        is_emitted: bool,
-    },
-}
-
 struct Stream {
-    /// The keys from the first to the last page that has omitted rows.
-    omitted: Option<KeySpan>,
-    /// The keys that the stream returns without their values.
-    without_values: Option<KeySpan>,
-    /// True if the last request was for tombstones too, or the first one will be.
-    wants_tombstones: bool,
-    /// The number of disagreements at the time of the last request.
-    disagreements: Option<u64>,
+    /// The part of the range that the stream reads. It is `None` if the stream was abandoned before its first page.
+    span: Option<KeySpan>,
+    has_omitted_rows: bool,
+    has_values: bool,
 }
 
 /// The keys beyond `after` and up to `upto`, in the direction of the scan. `None` is unbounded.
@@ -91,28 +78,18 @@ struct KeySpan {
     upto: Option<Box<[u8]>>,
 }
 
-/// A page that the driver must request.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct PageWanted {
-    pub stream: usize,
-    /// The key beyond which the page starts.
-    pub after: Option<Box<[u8]>>,
-    /// True if the page must include tombstones and expired values.
-    pub with_tombstones: bool,
+/// The rows that the driver still has a use for. The merge looks no further ahead while it waits for a key.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub rows: u64,
+    /// The driver discards the keys with this prefix, so none of them needs to be read.
+    pub skipped_prefix: Option<&'a [u8]>,
 }
 
-/// The result of one step of the merge.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step<'a> {
-    /// The next live row.
-    Row(Row<'a>),
-    /// The next key that may be live. The driver must continue with [`LiveMerge::after_dispute`] from this key on.
-    Disputed(&'a [u8]),
-    /// The next key has an intent. It is skipped, unless the driver calls [`LiveMerge::wait_for_key`].
-    Locked(&'a [u8]),
-    /// The merge cannot continue until a page arrives, or the row of an awaited key.
-    Blocked,
-    Done,
+/// What the pages say about a key that is or may be live.
+enum Verdict {
+    Settled,
+    Unsettled,
 }
 
 impl LiveMerge {
@@ -123,32 +100,34 @@ impl LiveMerge {
             merge: Merge::in_direction(direction),
             direction,
             now_ms,
-            resolves_dispute: false,
-            isolation: Isolation::IgnoresIntents,
-            locked: None,
+            isolation: Isolation::Newest,
             streams: Vec::new(),
-            omitting: Vec::new(),
+            streams_per_key_max: 0,
+            backlog: Backlog::new(),
+            dead_keys: 0,
         }
     }
 
-    /// Returns the merge that replaces this one after a dispute. Its streams must start at the disputed key.
-    pub(crate) fn after_dispute(&self) -> LiveMerge {
-        LiveMerge {
-            resolves_dispute: true,
-            isolation: self.isolation,
-            ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
-        }
+    /// Discards all streams and rows.
+    pub(crate) fn clear(&mut self) {
+        self.merge = Merge::in_direction(self.direction);
+        self.streams.clear();
+        self.streams_per_key_max = 0;
+        self.backlog.clear();
     }
 
-    /// Adds streams that start beyond the key `after`.
-    pub(crate) fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
-        self.merge.extend(streams, after);
-        self.streams.extend((0..streams).map(|_| Stream {
-            omitted: None,
-            without_values: None,
-            wants_tombstones: self.resolves_dispute,
-            disagreements: None,
+    /// Adds streams that start beyond the key `after`, and of which at most `per_key` read any one key. There is one
+    /// for each item of `has_values`.
+    pub(crate) fn extend(&mut self, has_values: impl Iterator<Item = bool>, per_key: u16, after: Option<&[u8]>) {
+        let first = self.streams.len();
+        self.streams.extend(has_values.map(|has_values| Stream {
+            span: Some(KeySpan { after: after.map(Box::from), upto: None }),
+            has_omitted_rows: false,
+            has_values,
         }));
+        self.merge.extend(self.streams.len() - first, after);
+        // The new streams may overlap with abandoned ones, even with those of the same replica.
+        self.streams_per_key_max += usize::from(per_key);
     }
 
     /// The positions and the buffered pages of the streams.
@@ -157,146 +136,182 @@ impl LiveMerge {
     }
 
     /// See [`Merge::abandon`].
-    pub(crate) fn abandon(&mut self, stream: usize) {
-        self.merge.abandon(stream);
+    pub(crate) fn abandon(&mut self, at: usize) {
+        if !self.merge.has_ended(at) {
+            let span = &mut self.streams[at].span;
+            let examined = self.merge.examined(at);
+            *span = span.take().zip(examined).map(|(span, upto)| KeySpan { upto: Some(upto.into()), ..span });
+        }
+        self.merge.abandon(at);
     }
 
-    /// See [`Merge::skip_prefix`].
+    /// Discards the next rows if they have this prefix; see [`Merge::skip_prefix`].
     pub(crate) fn skip_prefix(&mut self, prefix: &[u8]) {
+        self.backlog.skip_prefix(prefix);
         self.merge.skip_prefix(prefix);
     }
 
     /// Returns the number of keys that were received, and left out because they are not live.
     pub(crate) fn dead_keys(&self) -> u64 {
-        self.merge.dead_keys()
+        self.dead_keys
     }
 
-    pub(crate) fn next_page_request(&mut self) -> Option<PageWanted> {
-        let (at, after) = self.merge.next_page_request()?;
-        let stream = &mut self.streams[at];
-        let disagreements = self.merge.disagreements();
-        stream.wants_tombstones &= stream.disagreements.replace(disagreements) != Some(disagreements);
-        Some(PageWanted { stream: at, after, with_tombstones: stream.wants_tombstones })
-    }
-
-    /// Notes that the page which a stream has just been asked for, and all later ones, come without values.
-    pub(crate) fn leave_out_values(&mut self, at: usize) {
-        let stream = &mut self.streams[at];
-        debug_assert!(!stream.wants_tombstones, "a dispute needs values, or it would never end");
-        stream
-            .without_values
-            .get_or_insert_with(|| KeySpan { after: self.merge.examined(at).map(Box::from), upto: None });
-    }
-
-    /// Adds a requested page; see [`Merge::add`]. A page is also invalid if it omits the tombstones that were
-    /// requested, because the dispute would then never end.
-    pub(crate) fn add(
-        &mut self,
-        at: usize,
-        rows: Rows,
-        resume: Option<Box<[u8]>>,
-        omits_dead_rows: bool,
-    ) -> Result<(), InvalidPage> {
-        let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
-        if !omits_dead_rows {
-            return self.merge.add(at, rows, resume);
-        }
-        if stream.wants_tombstones {
-            return Err(InvalidPage);
-        }
-        let (after, upto) = (self.merge.examined(at).map(Box::from), resume.clone());
-        self.merge.add(at, rows, resume)?;
-        match &mut stream.omitted {
-            Some(omitted) => omitted.upto = upto,
-            None => {
-                stream.omitted = Some(KeySpan { after, upto });
-                self.omitting.push(at);
-            }
-        }
-        Ok(())
-    }
-
-    /// Blocks the merge at the key of the last [`Step::Locked`], until [`LiveMerge::add_unlocked`].
-    pub(crate) fn wait_for_key(&mut self) {
-        self.locked = Some(Locked::Awaited(self.merge.last_row().key.into()));
-    }
-
-    pub(crate) fn locked_key(&self) -> Option<&[u8]> {
-        match &self.locked {
-            Some(Locked::Awaited(key)) => Some(key),
-            _ => None,
-        }
-    }
-
-    /// Adds the result of the read of the awaited key.
-    pub(crate) fn add_unlocked(&mut self, entry: Option<Entry<'_>>, projection: Projection) {
-        let live = entry.filter(|entry| entry.is_live(self.now_ms));
-        self.locked = self.locked_key().zip(live).map(|(key, entry)| {
-            let mut row = Rows::default();
-            row.push_projected(Row { key, entry }, projection);
-            Locked::Resolved { row, is_emitted: false }
-        });
+    /// True if no key is left. If it is false, the remaining keys may still all be dead.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.backlog.next_key().is_none() && self.merge.is_exhausted()
     }
 
     /// Returns the memory of all buffered rows.
     pub(crate) fn held_bytes(&self) -> usize {
-        match &self.locked {
-            Some(Locked::Resolved { row, .. }) => self.merge.held_bytes() + row.memory_bytes(),
-            _ => self.merge.held_bytes(),
+        self.merge.held_bytes() + self.backlog.held_bytes()
+    }
+
+    /// See [`Merge::next_page_request`].
+    pub(crate) fn next_page_request(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
+        self.merge.next_page_request()
+    }
+
+    pub(crate) fn has_values(&self, at: usize) -> bool {
+        self.streams[at].has_values
+    }
+
+    /// Adds a requested page; see [`Merge::add`].
+    pub(crate) fn add(&mut self, at: usize, page: Page) -> Result<(), InvalidPage> {
+        self.merge.add(at, page.rows, page.resume)?;
+        self.streams[at].has_omitted_rows |= page.omits_dead_rows;
+        Ok(())
+    }
+
+    /// Takes the next unsettled key, which the driver must read for [`LiveMerge::add_read`].
+    pub(crate) fn next_key_to_read(&mut self) -> Option<Box<[u8]>> {
+        self.backlog.next_key_to_read()
+    }
+
+    /// Adds the result of the read of an unsettled key. Returns false if the merge no longer waits for that key.
+    pub(crate) fn add_read(&mut self, key: &[u8], entry: Option<Entry<'_>>, projection: Projection) -> bool {
+        let live = entry.filter(|entry| entry.is_live(self.now_ms));
+        self.dead_keys += u64::from(live.is_none());
+        self.backlog.add_read(key, live, projection)
+    }
+
+    /// Returns the next live row. `covers` says whether a stream reads the keys with a given hash. After any step, the
+    /// driver must take the page requests and the keys to read.
+    #[inline]
+    pub(crate) fn next(&mut self, covers: impl Fn(usize, PlacementHash) -> bool, wanted: Wanted<'_>) -> Step<Row<'_>> {
+        if self.backlog.is_empty() {
+            match self.advance(&covers) {
+                Step::Next(Verdict::Settled) => return Step::Next(self.merge.last_row()),
+                Step::Next(Verdict::Unsettled) => self.defer(Verdict::Unsettled, wanted),
+                Step::Blocked => return Step::Blocked,
+                Step::Done => return Step::Done,
+            }
+        }
+        self.next_from_backlog(&covers, wanted)
+    }
+
+    /// Goes to the next key that is or may be live, and returns it without waiting for its row.
+    pub(crate) fn next_key(&mut self) -> Step<Vec<u8>> {
+        if let Some(key) = self.backlog.next_key() {
+            return Step::Next(key.to_vec());
+        }
+        match self.advance(&|_, _| false) {
+            Step::Next(_) => Step::Next(self.merge.last_row().key.to_vec()),
+            Step::Blocked => Step::Blocked,
+            Step::Done => Step::Done,
         }
     }
 
-    /// Goes to the next key that is or may be live. `covers` says whether a stream reads the keys with a given hash.
-    #[inline]
-    pub(crate) fn next(&mut self, covers: impl Fn(usize, PlacementHash) -> bool) -> Step<'_> {
-        match self.locked {
-            None => {}
-            Some(Locked::Awaited(_)) => return Step::Blocked,
-            Some(Locked::Resolved { is_emitted: true, .. }) => self.locked = None,
-            Some(Locked::Resolved { ref row, ref mut is_emitted }) => {
-                *is_emitted = true;
-                return Step::Row(row.get(0).expect("it has one row"));
+    /// Returns the first row of the backlog. While that is being read, the merge goes on and adds to the backlog, so
+    /// that the reads of further keys overlap with it.
+    #[cold]
+    fn next_from_backlog(
+        &mut self,
+        covers: &impl Fn(usize, PlacementHash) -> bool,
+        wanted: Wanted<'_>,
+    ) -> Step<Row<'_>> {
+        self.backlog.drop_emitted();
+        if let Some(prefix) = wanted.skipped_prefix {
+            self.backlog.skip_prefix(prefix);
+        }
+        while !self.backlog.is_ready() {
+            if !self.backlog.has_room(wanted.rows) {
+                return Step::Blocked;
+            }
+            match self.advance(covers) {
+                Step::Next(Verdict::Settled) if self.backlog.is_empty() => return Step::Next(self.merge.last_row()),
+                Step::Next(verdict) => self.defer(verdict, wanted),
+                Step::Done if self.backlog.is_empty() => return Step::Done,
+                Step::Blocked | Step::Done => return Step::Blocked,
             }
         }
-        let mut is_locked = false;
-        let progress = self.merge.advance(|entry| {
-            is_locked = match self.isolation {
-                Isolation::IgnoresIntents => false,
-                Isolation::WaitsForIntents => entry.intent().is_some(),
+        Step::Next(self.backlog.emit())
+    }
+
+    /// Adds the key that the merge has just reached to the backlog.
+    #[cold]
+    fn defer(&mut self, verdict: Verdict, wanted: Wanted<'_>) {
+        let row = self.merge.last_row();
+        if wanted.skipped_prefix.is_some_and(|prefix| row.key.starts_with(prefix)) {
+            return;
+        }
+        match verdict {
+            Verdict::Settled => self.backlog.push_row(row),
+            Verdict::Unsettled => self.backlog.push_key(row.key),
+        }
+    }
+
+    /// Goes to the next key that is or may be live.
+    #[inline(always)] // A call for each row would add to the cost of every scan.
+    fn advance(&mut self, covers: &impl Fn(usize, PlacementHash) -> bool) -> Step<Verdict> {
+        loop {
+            let equal_rows = match self.merge.advance() {
+                Step::Next(equal_rows) => equal_rows,
+                Step::Blocked => return Step::Blocked,
+                Step::Done => return Step::Done,
+            };
+            let entry = self.merge.last_row().entry;
+            let is_live = entry.is_live(self.now_ms);
+            let may_differ = equal_rows < self.streams_per_key_max && !bugs::is_active(Bug::TombstonesOmitted);
+            let is_unsettled = match self.isolation {
+                // Replicas omit their dead rows, so one that arrives has an intent, or is the mark of a promise.
+                Isolation::Majority => !is_live || entry.intent().is_some() || may_differ && self.any_differs(covers),
+                Isolation::Newest => is_live && may_differ && self.any_may_have_omitted(covers),
                 Isolation::Snapshot(at) => entry.is_undecided_at(at),
             };
-            is_locked || entry.is_live(self.now_ms)
-        });
-        match progress {
-            Progress::Row if is_locked => Step::Locked(self.merge.last_row().key),
-            Progress::Row if self.lacks_value() || !self.omitting.is_empty() && self.is_disputed(covers) => {
-                Step::Disputed(self.merge.last_row().key)
+            if is_unsettled || is_live && !self.streams[self.merge.last_stream()].has_values {
+                return Step::Next(Verdict::Unsettled);
             }
-            Progress::Row => Step::Row(self.merge.last_row()),
-            Progress::Blocked => Step::Blocked,
-            Progress::Done => Step::Done,
+            if is_live {
+                return Step::Next(Verdict::Settled);
+            }
+            self.dead_keys += 1;
         }
     }
 
-    /// Returns true if the row that the merge has just reached has come without its value.
-    #[inline]
-    fn lacks_value(&self) -> bool {
-        let keys = self.streams[self.merge.last_stream()].without_values.as_ref();
-        keys.is_some_and(|keys| keys.contains(self.merge.last_row().key, self.direction))
-            && !bugs::is_active(Bug::ValuelessRowReturned)
+    /// True if a stream that reads the key which the merge has just reached lacks its newest row.
+    #[cold]
+    fn any_differs(&self, covers: &impl Fn(usize, PlacementHash) -> bool) -> bool {
+        if bugs::is_active(Bug::ScanShowsMinorityRow) {
+            return self.any_may_have_omitted(covers);
+        }
+        let row = self.merge.last_row();
+        self.readers_of(row.key, covers).any(|at| self.merge.returned_version(at, row.key) != Some(row.entry.version))
     }
 
-    /// Returns true if a stream may have omitted a newer row of the key that the merge has just reached.
-    fn is_disputed(&self, covers: impl Fn(usize, PlacementHash) -> bool) -> bool {
-        let row = self.merge.last_row();
-        let mut hash = None;
-        let may_have_omitted = |&at: &usize| {
-            let omitted = self.streams[at].omitted.as_ref();
-            omitted.is_some_and(|omitted| omitted.contains(row.key, self.direction))
-                && !self.merge.has_returned(at, row.key)
-                && covers(at, *hash.get_or_insert_with(|| self.partitioner.hash(row.key)))
-        };
-        self.omitting.iter().any(may_have_omitted)
+    /// True if a stream may have omitted a newer row of the key that the merge has just reached.
+    #[cold]
+    fn any_may_have_omitted(&self, covers: &impl Fn(usize, PlacementHash) -> bool) -> bool {
+        let key = self.merge.last_row().key;
+        self.readers_of(key, covers)
+            .any(|at| self.streams[at].has_omitted_rows && self.merge.returned_version(at, key).is_none())
+    }
+
+    /// Returns the streams that would have returned a live row of this key.
+    fn readers_of(&self, key: &[u8], covers: &impl Fn(usize, PlacementHash) -> bool) -> impl Iterator<Item = usize> {
+        let hash = self.partitioner.hash(key);
+        (0..self.streams.len()).filter(move |&at| {
+            covers(at, hash) && self.streams[at].span.as_ref().is_some_and(|span| span.contains(key, self.direction))
+        })
     }
 }
 

@@ -9,7 +9,7 @@
 //!
 //! A key may occur in any number of streams. A row is emitted only when every stream that has not ended has examined
 //! its key, whether or not it returned a row for it. Only then is it certain that no stream has a newer version, such
-//! as a tombstone, and that no smaller key follows. A tombstone that wins hides its key, and is not emitted.
+//! as a tombstone, and that no smaller key follows. A tombstone is emitted like any other row.
 //!
 //! Each stream has a position in the merge order: its first row or, if it has none, the last key that it has examined,
 //! which sorts just after all rows of that key. A tournament tree keeps the smallest position on top. If that is a row,
@@ -24,49 +24,32 @@
 //! A stream whose source has failed is abandoned. The rows that it has returned still count, and new streams that
 //! continue after its last key replace it.
 //!
-//! The merge does not know the bounds or the limit of the scan, and does not report which replicas were stale. In a
-//! reverse scan the order of keys is inverted, so that "smallest" and "after" refer to descending keys.
+//! The merge does not know the bounds or the limit of the scan. In a reverse scan the order of keys is inverted, so
+//! that "smallest" and "after" refer to descending keys.
 
-use std::cmp::Ordering;
-use std::fmt;
-
-use crate::base::record::{Entry, Row};
+use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
+use crate::base::version::Version;
 
-/// The result of one step of the merge.
+/// The result of one step of a merge.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Next<'a> {
-    /// The live row with the smallest remaining key.
-    Row(Row<'a>),
-    /// The merge cannot continue until a page arrives.
+pub(crate) enum Step<T> {
+    /// The merge has reached its next key.
+    Next(T),
+    /// The merge cannot continue until a page arrives, or the row of a key that is being read.
     Blocked,
     /// No stream has any rows left.
-    Done,
-}
-
-/// [`Next`] without the row, which [`Merge::last_row`] returns.
-pub(super) enum Progress {
-    Row,
-    Blocked,
     Done,
 }
 
 /// The error for an invalid page: it was not requested, is not in key order, does not follow the previous page, or has
 /// a resume key before its own last row. The caller must abandon the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InvalidPage;
-
-impl fmt::Display for InvalidPage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the page does not continue the scan")
-    }
-}
-
-impl std::error::Error for InvalidPage {}
+pub(crate) struct InvalidPage;
 
 /// The merge of one scan, owned by the core that answers the scan.
-pub struct Merge {
+pub(crate) struct Merge {
     streams: Vec<Stream>,
     /// The tournament, as a complete binary tree of stream indices. `tree[1]` is the stream on top, and the children of
     /// node n are 2n and 2n + 1. The `width` leaves, one for each stream, are not stored.
@@ -83,10 +66,6 @@ pub struct Merge {
     direction: Direction,
     /// The row that the last step has emitted.
     emitted: RowRef,
-    /// The number of keys whose newest row was not live.
-    dead_keys: u64,
-    /// The number of rows that had another version than a row of the same key in another stream.
-    disagreements: u64,
 }
 
 /// The buffered rows of one source.
@@ -143,14 +122,6 @@ struct RowRef {
 }
 
 impl Merge {
-    /// Returns a merge of the streams 0 to `streams` - 1, each of which needs its first page.
-    #[must_use]
-    pub fn new(streams: usize) -> Merge {
-        let mut merge = Merge::in_direction(Direction::Forward);
-        merge.extend(streams, None);
-        merge
-    }
-
     /// Returns a merge without streams. [`Merge::extend`] must be called before anything else.
     pub(crate) fn in_direction(direction: Direction) -> Merge {
         Merge {
@@ -162,8 +133,6 @@ impl Merge {
             held_bytes: 0,
             direction,
             emitted: RowRef::default(),
-            dead_keys: 0,
-            disagreements: 0,
         }
     }
 
@@ -207,7 +176,7 @@ impl Merge {
     }
 
     /// Takes the next page request: the index of the stream, and the key after which the page starts.
-    pub fn next_page_request(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
+    pub(crate) fn next_page_request(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
         let at = self.needing_page.pop()?;
         let stream = &mut self.streams[at];
         stream.phase = Phase::Requested;
@@ -215,7 +184,7 @@ impl Merge {
     }
 
     /// Adds a requested page. `resume` is the last key examined, or `None` if the stream ends with this page.
-    pub fn add(&mut self, at: usize, rows: Rows, resume: Option<Box<[u8]>>) -> Result<(), InvalidPage> {
+    pub(crate) fn add(&mut self, at: usize, rows: Rows, resume: Option<Box<[u8]>>) -> Result<(), InvalidPage> {
         self.drop_spent_pages();
         let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
         let is_valid = rows.is_page_after(stream.upto.as_deref(), resume.as_deref(), self.direction);
@@ -239,37 +208,18 @@ impl Merge {
         Ok(())
     }
 
-    /// Returns the next live row, or says that the merge is blocked or done.
-    #[expect(
-        clippy::should_implement_trait,
-        reason = "an iterator that ends may not go on, and this one waits for pages"
-    )]
-    pub fn next(&mut self) -> Next<'_> {
-        match self.advance(|entry| entry.value().is_some()) {
-            Progress::Row => Next::Row(self.last_row()),
-            Progress::Blocked => Next::Blocked,
-            Progress::Done => Next::Done,
-        }
-    }
-
-    /// Goes to the next key whose newest entry satisfies `is_live`.
+    /// Goes to the next key, whose newest row [`Merge::last_row`] then returns. The result is the number of streams
+    /// that have returned that version.
     #[inline]
-    pub(super) fn advance(&mut self, mut is_live: impl FnMut(Entry<'_>) -> bool) -> Progress {
-        loop {
-            self.drop_spent_pages();
-            let Some(first) = self.top() else {
-                return Progress::Done;
-            };
-            if self.streams[first].rows_left() == 0 {
-                return if self.has_ended(first) { Progress::Done } else { Progress::Blocked };
-            }
-            let winner = self.take_key(first);
-            if is_live(self.row(winner).entry) {
-                self.emitted = winner;
-                return Progress::Row;
-            }
-            self.dead_keys += 1;
+    pub(super) fn advance(&mut self) -> Step<usize> {
+        self.drop_spent_pages();
+        let Some(first) = self.top() else {
+            return Step::Done;
+        };
+        if self.streams[first].rows_left() == 0 {
+            return if self.has_ended(first) { Step::Done } else { Step::Blocked };
         }
+        Step::Next(self.take_key(first))
     }
 
     /// Discards the buffered rows with `prefix` at the front of every stream. The streams that run out of rows then
@@ -296,11 +246,11 @@ impl Merge {
         self.emitted.stream
     }
 
-    /// Returns true if a stream had a row for `key`, the key that the last step has reached.
-    pub(super) fn has_returned(&self, at: usize, key: &[u8]) -> bool {
+    /// Returns the version that a stream had for `key`, the key that the last step has reached.
+    pub(super) fn returned_version(&self, at: usize, key: &[u8]) -> Option<Version> {
         let stream = &self.streams[at];
-        let taken = stream.at.checked_sub(1).and_then(|at| stream.page.get(at));
-        taken.is_some_and(|row| row.key == key)
+        let taken = stream.page.get(stream.at.checked_sub(1)?)?;
+        (taken.key == key).then_some(taken.entry.version)
     }
 
     /// Returns the key at which the merge stands, or `None` if it is done or waits for the first page of a stream. All
@@ -310,14 +260,6 @@ impl Merge {
             Position::At(key, _) => Some(key),
             Position::NotStarted | Position::Ended => None,
         }
-    }
-
-    pub(super) fn dead_keys(&self) -> u64 {
-        self.dead_keys
-    }
-
-    pub(super) fn disagreements(&self) -> u64 {
-        self.disagreements
     }
 
     /// Returns the memory of all buffered pages.
@@ -332,25 +274,31 @@ impl Merge {
         self.streams.iter().all(|stream| stream.position() == Position::Ended)
     }
 
-    /// Takes the rows of the smallest key from all streams, and returns the newest. `first` is the stream on top. All
-    /// rows of the key are known at this point, because a stream without one is positioned after the key.
-    fn take_key(&mut self, first: usize) -> RowRef {
+    /// Takes the rows of the smallest key from all streams, emits the newest, and returns how many have its version.
+    /// `first` is the stream on top. All rows of the key are known at this point, because a stream without one is
+    /// positioned after the key.
+    fn take_key(&mut self, first: usize) -> usize {
         let mut winner = self.take_row(first);
+        let mut equal_rows = 1;
         // The keys of a stream ascend, so the key is finished once `first` is on top again.
         while let Some(at) = self.top().filter(|at| *at != first)
             && let Some(row) = self.streams[at].front()
             && let best = self.row(winner)
             && row.key == best.key
         {
-            let newer = row.entry.order(&best.entry) == Ordering::Greater;
-            let differs = row.entry.version != best.entry.version;
-            self.disagreements += u64::from(differs);
+            let is_newer = row.entry.order(&best.entry).is_gt();
+            if row.entry.version == best.entry.version {
+                equal_rows += 1;
+            } else if is_newer {
+                equal_rows = 1;
+            }
             let row = self.take_row(at);
-            if newer {
+            if is_newer {
                 winner = row;
             }
         }
-        winner
+        self.emitted = winner;
+        equal_rows
     }
 
     #[inline]

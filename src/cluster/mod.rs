@@ -50,7 +50,7 @@ pub(crate) mod failure_detector;
 pub(crate) mod hints;
 pub(crate) mod latency;
 pub(crate) mod live_merge;
-pub mod merge;
+pub(crate) mod merge;
 pub(crate) mod placement;
 pub(crate) mod purge;
 pub(crate) mod quorum;

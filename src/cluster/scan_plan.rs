@@ -170,6 +170,24 @@ pub(crate) fn readers_of_slice(
     Ok(readers.into_iter().take(needed).map(|(_, node)| node))
 }
 
+/// Returns the greatest number of nodes that read any one slice.
+pub(crate) fn readers_per_slice_max(plan: &[NodeSlices]) -> u16 {
+    // The set at index n has the slices that more than n of the nodes so far read.
+    let mut levels: Vec<Slices> = Vec::new();
+    for part in plan {
+        let mut rising = part.slices.clone();
+        for level in &mut levels {
+            let before = level.clone();
+            level.union(&rising);
+            rising.intersect(&before);
+        }
+        if !rising.is_empty() {
+            levels.push(rising);
+        }
+    }
+    levels.len() as u16
+}
+
 /// Computes a plan by greedy set cover, ordered by node.
 ///
 /// `replicas` returns the distinct replicas of a slice. `state` returns the state of a member as a reader of a slice,
@@ -254,6 +272,17 @@ mod tests {
     use crate::cluster::ring::{Member, Topology};
 
     const ME: NodeId = NodeId(0);
+
+    #[test]
+    fn the_readers_of_the_most_read_slice_are_counted() {
+        let part = |numbers: &[usize]| {
+            let slices = Slice::all().filter(|slice| numbers.contains(&slice.index())).collect();
+            NodeSlices { node: ME, slices }
+        };
+        let plan = [part(&[0, 1]), part(&[2]), part(&[1, 2]), part(&[0]), part(&[2, 3])];
+        let counts: Vec<u16> = (0..=plan.len()).map(|nodes| readers_per_slice_max(&plan[..nodes])).collect();
+        assert_eq!(counts, [0, 1, 1, 2, 2, 3]);
+    }
 
     /// Returns the plan for a ring that repeats the given replica lists.
     fn plan_of(

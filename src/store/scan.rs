@@ -11,6 +11,7 @@
 //! instead of all at once, and by comparing keys in the merge without touching values.
 
 pub(crate) mod blobs;
+mod promises;
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -114,7 +115,17 @@ pub(crate) async fn visit_rows(
 impl Store {
     /// Returns one page of the range. The page has at most `rows_max` rows, and ends early when it reaches `bytes_max`.
     pub async fn scan_page(&self, range: &ScanRange, rows_max: usize, bytes_max: usize) -> Result<Page, ReadError> {
-        self.read_page(&PageRequest::new(self, range, rows_max, bytes_max)).await
+        let request = PageRequest::new(self, range, rows_max, bytes_max);
+        let reader = range.marks_promises.then(|| self.acceptor.promises().begin_read());
+        let mut page = self.read_page(&request).await;
+        if let Some(reader) = reader {
+            let fulfilled = self.acceptor.promises().end_read(reader);
+            let has_promises = !fulfilled.is_empty() || self.acceptor.promises().has_open();
+            if has_promises && let Ok(page) = &mut page {
+                self.mark_promises(page, &request, &fulfilled);
+            }
+        }
+        page
     }
 
     /// Like [`Store::scan_page`], but reads no blob file. A row whose value is in one has its metadata and an empty

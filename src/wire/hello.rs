@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 14      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 15      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //!
 //! X-KV-Call: yes    in a request, instead of X-KV-Dialler: the connection carries one membership RPC
 //! X-KV-Epoch: 5     in both, from epoch 1 on: the sender's epoch
@@ -51,7 +51,9 @@ pub(crate) const PATH: &str = "/internal/peer";
 /// The protocol requested in the `Upgrade` field, with the version of its frames.
 pub(crate) const PROTOCOL: &str = "kvpeer/1";
 /// The protocol version of this release.
-pub(crate) const PROTOCOL_VERSION: u16 = 14;
+pub(crate) const PROTOCOL_VERSION: u16 = 15;
+/// The first protocol version in which a scan can ask for the keys with open promises.
+pub(crate) const PROTOCOL_VERSION_MARKED_PROMISES: u16 = 15;
 /// The oldest protocol version that a node accepts, which is that of the previous release.
 pub(crate) const PROTOCOL_VERSION_MIN: u16 = 14;
 /// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].

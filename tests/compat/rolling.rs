@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kvstore::checker::live;
 use kvstore::checker::live::summary;
+use kvstore::checker::record::{ReadKind, RecordedOp};
 use kvstore::rt::stop::Stop;
 use kvstore::rt::threaded::Clock;
 
@@ -105,10 +106,12 @@ impl MixedCluster {
         self.wait_until_healthy();
     }
 
-    /// Restarts a node while `kvstore verify` checks conditional writes, counters and transactions on all three.
+    /// Restarts a node while the previous release's `kvstore verify` checks conditional writes, counters and
+    /// transactions on all three.
     fn restart_under_verify(&mut self, at: usize, program: Option<&Path>) {
         let dir = scratch();
-        let mut verify = command(dir.path())
+        let previous = released(PREVIOUS_RELEASE).expect("the cluster has begun with it");
+        let mut verify = command_of(previous, dir.path())
             .args(["verify", "-duration", "5s", "-c", "4", "-conditions", "-transactions"])
             .args([0, 1, 2].map(|at| self.name(at)))
             .stdout(Stdio::piped())
@@ -236,6 +239,8 @@ fn a_released_cluster_is_upgraded_node_by_node_and_back() {
     println!("{}", summary(&watched.history, watched.unanswered));
     assert_eq!((watched.invalid_responses, watched.refusal), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
+    // The previous release promises less of a scan, and its own `verify` has checked that.
+    watched.history.retain(|record| !matches!(record.act, RecordedOp::Read { how: ReadKind::Scan, .. }));
     if let Err(broken) = plan.check_history(&watched.history) {
         panic!("key {}: {}", broken.key, broken.text);
     }

@@ -25,8 +25,26 @@ fn key(text: &str) -> Option<Box<[u8]>> {
     Some(text.as_bytes().into())
 }
 
+fn new_merge(streams: usize) -> Merge {
+    let mut merge = Merge::in_direction(Direction::Forward);
+    merge.extend(streams, None);
+    merge
+}
+
+/// Returns the next row that is no tombstone.
+fn next(merge: &mut Merge) -> Step<Row<'_>> {
+    loop {
+        match merge.advance() {
+            Step::Next(_) if merge.last_row().entry.value().is_none() => {}
+            Step::Next(_) => return Step::Next(merge.last_row()),
+            Step::Blocked => return Step::Blocked,
+            Step::Done => return Step::Done,
+        }
+    }
+}
+
 fn merge_of(streams: usize) -> Merge {
-    let mut merge = Merge::new(streams);
+    let mut merge = new_merge(streams);
     assert_eq!(requested_streams(&mut merge), (0..streams).collect::<Vec<_>>());
     merge
 }
@@ -41,10 +59,10 @@ fn requested_streams(merge: &mut Merge) -> Vec<usize> {
 fn all(merge: &mut Merge) -> String {
     let mut out = String::new();
     loop {
-        match merge.next() {
-            Next::Blocked => return out + "..",
-            Next::Done => return out + "end",
-            Next::Row(row) => {
+        match next(merge) {
+            Step::Blocked => return out + "..",
+            Step::Done => return out + "end",
+            Step::Next(row) => {
                 out += &String::from_utf8_lossy(row.key);
                 out += &row.entry.version.hlc.to_string();
                 out += " ";
@@ -71,7 +89,7 @@ fn a_row_is_emitted_only_when_every_stream_has_examined_its_key() {
 #[test]
 fn a_merge_without_streams_is_done() {
     let mut merge = merge_of(0);
-    assert_eq!(merge.next(), Next::Done);
+    assert_eq!(next(&mut merge), Step::Done);
     assert!(merge.is_exhausted());
 }
 
@@ -108,18 +126,18 @@ fn a_page_is_requested_when_the_last_row_enters_the_merge() {
     assert_eq!(merge.add(0, rows("a1 b1 c1"), key("c")), Ok(()));
     assert_eq!(merge.add(1, rows("d1 e1"), key("e")), Ok(()));
     assert_eq!(requested_streams(&mut merge), [0; 0]);
-    assert!(matches!(merge.next(), Next::Row(..)));
+    assert!(matches!(next(&mut merge), Step::Next(..)));
     assert_eq!(requested_streams(&mut merge), [0; 0]);
-    assert!(matches!(merge.next(), Next::Row(..)));
+    assert!(matches!(next(&mut merge), Step::Next(..)));
     assert_eq!(merge.next_page_request(), Some((0, key("c"))));
-    assert!(matches!(merge.next(), Next::Row(..)));
+    assert!(matches!(next(&mut merge), Step::Next(..)));
     assert_eq!(requested_streams(&mut merge), [0; 0]);
-    assert_eq!(merge.next(), Next::Blocked);
+    assert_eq!(next(&mut merge), Step::Blocked);
 }
 
 #[test]
 fn unrequested_and_invalid_pages_are_rejected() {
-    let mut merge = Merge::new(1);
+    let mut merge = new_merge(1);
     assert_eq!(merge.add(0, rows("a1"), None), Err(InvalidPage), "not taken");
     assert_eq!(requested_streams(&mut merge), [0]);
     assert_eq!(merge.add(1, rows(""), None), Err(InvalidPage), "no stream 1");
@@ -181,7 +199,7 @@ fn model(streams: &[StreamRows]) -> Vec<OwnedRow> {
     let mut newest = StreamRows::new();
     for (key, entry) in streams.iter().flatten() {
         let stored = newest.entry(key.clone()).or_insert_with(|| entry.clone());
-        if entry.as_entry().order(&stored.as_entry()) == Ordering::Greater {
+        if entry.as_entry().order(&stored.as_entry()).is_gt() {
             stored.clone_from(entry);
         }
     }
@@ -197,7 +215,7 @@ fn new_streams_continue_where_a_failed_stream_stopped() {
     let mut merge = merge_of(2);
     assert_eq!(merge.add(0, rows("a1 c1"), key("d")), Ok(()));
     assert_eq!(merge.add(1, rows("b1 e1"), None), Ok(()));
-    assert!(matches!(merge.next(), Next::Row(row) if row.key == b"a"));
+    assert!(matches!(next(&mut merge), Step::Next(row) if row.key == b"a"));
     assert_eq!(requested_streams(&mut merge), [0]);
     assert!(!merge.has_ended(0) && merge.has_ended(1));
     let after = merge.examined(0).map(Box::<[u8]>::from);
@@ -220,7 +238,7 @@ fn merges_to_the_model_in_any_order_of_arrival() {
     for seed in seeds(2000) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let streams = random_streams(&mut rng);
-        let mut merge = Merge::new(streams.len());
+        let mut merge = new_merge(streams.len());
         let mut in_flight = Vec::new();
         let mut examined: Vec<Option<Vec<u8>>> = vec![None; streams.len()];
         let mut ended = vec![false; streams.len()];
@@ -228,13 +246,13 @@ fn merges_to_the_model_in_any_order_of_arrival() {
         loop {
             in_flight.extend(std::iter::from_fn(|| merge.next_page_request()));
             if rng.bool() || in_flight.is_empty() {
-                match merge.next() {
-                    Next::Done => break,
-                    Next::Blocked => {
+                match next(&mut merge) {
+                    Step::Done => break,
+                    Step::Blocked => {
                         in_flight.extend(std::iter::from_fn(|| merge.next_page_request()));
                         assert!(!in_flight.is_empty(), "seed {seed}: for ever");
                     }
-                    Next::Row(row) => {
+                    Step::Next(row) => {
                         let known = |at: usize| ended[at] || examined[at].as_deref() >= Some(row.key);
                         assert!((0..streams.len()).all(known), "seed {seed}: {row:?} too early");
                         got.push(OwnedRow { key: row.key.into(), entry: row.entry.to_owned() });

@@ -31,7 +31,7 @@ use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
 use crate::node::core::Core;
 use crate::node::core::replicas::{Replicas, write_message};
 use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReadStep, ReplyTo, RequestId, Timer};
-use crate::node::messages::mesh::{CasRequest, PromiseCheck, Reply};
+use crate::node::messages::mesh::{CasRequest, CoreRequest, PromiseCheck, Reply};
 use crate::node::messages::request_batch::{Answers, Batched};
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::cluster_view::NO_TARGET;
@@ -345,6 +345,20 @@ impl Coordinator {
             repeats: 0,
         };
         self.start_read(core, client, key, hash, read_request);
+    }
+
+    /// Reads a key of any core as a GET in a cluster does. The entry is delivered as a reply.
+    pub(crate) fn read_from_replicas(&mut self, core: &mut Core, reply_to: ReplyTo, key: Box<[u8]>, needed: Required) {
+        let hash = core.shards.partitioner().hash(&key);
+        let shard = hash.shard(core.shards.owners.shards());
+        if core.shards.owns(shard) {
+            let request = ReadRequest::of_client(ReadOptions::any_version(needed));
+            return self.start_read(core, reply_to, &key, hash, request);
+        }
+        match core.shards.remote_owner(shard) {
+            Ok(owner) => core.shards.send_request(owner, reply_to, CoreRequest::Read(key, needed)),
+            Err(failure) => self.reply(core, reply_to, Reply::Got(Err(failure))),
+        }
     }
 
     /// Reads one of this core's keys from a majority.

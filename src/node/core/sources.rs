@@ -67,6 +67,7 @@ pub(crate) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Me
             live_at_ms: range.live_at_ms,
             projection: range.projection,
             past: range.past,
+            marks_promises: range.marks_promises,
         },
     })
 }

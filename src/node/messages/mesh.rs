@@ -124,6 +124,8 @@ pub(crate) enum CoreRequest {
     Cas(Box<CasRequest>),
     /// Read a key from a majority, and pass the request to its proposer only if that is necessary.
     DirectRead(Box<CasRequest>),
+    /// Read a key from this many replicas, as for a GET.
+    Read(Box<[u8]>, Required),
     /// Queue a transaction for the popular keys with these fingerprints, so that it commits together with others.
     Transaction(Box<TransactionRequest>, Box<[u64]>),
     /// Read or write only the local replica.

@@ -206,19 +206,19 @@ impl LinkContext<'_> {
             return Err(RefusalReason::Partial);
         }
         let options = scan.options;
-        let strips_tombstones = bugs::is_active(Bug::TombstonesOmitted);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {
             from: owned(scan.from),
             after: owned(scan.after),
             to: owned(scan.to),
-            with_tombstones: !strips_tombstones,
+            with_tombstones: true,
             slices: scan.slices,
             is_background: false,
             skips_gaps,
             direction: options.direction,
-            live_at_ms: options.live_at_ms.filter(|_| !strips_tombstones),
+            live_at_ms: options.live_at_ms,
             projection: options.projection,
+            marks_promises: options.marks_promises,
             since: 0,
             past: options.past,
         };

@@ -45,6 +45,7 @@ impl Router {
             }
             CoreRequest::Cas(cas) => coordinator.start_cas(core, reply_to, *cas),
             CoreRequest::DirectRead(read) => coordinator.read_directly(core, reply_to, *read),
+            CoreRequest::Read(key, needed) => coordinator.read_from_replicas(core, reply_to, key, needed),
             CoreRequest::Transaction(request, popular) => {
                 coordinator.queue_transaction(core, reply_to, *request, popular.into());
             }

@@ -49,23 +49,25 @@ const STORE_BUGS: [Bug; 7] = [
 ];
 
 /// The bugs that can be observed only in a cluster.
-const CLUSTER_BUGS: [Bug; 9] = [
+const CLUSTER_BUGS: [Bug; 10] = [
     Bug::ReplicaAssignsVersion,
     Bug::HintGetsNewVersion,
     Bug::LastArrivalWins,
     Bug::HintAcknowledges,
     Bug::TombstoneUnrepaired,
     Bug::TombstonesOmitted,
+    Bug::ScanShowsMinorityRow,
     Bug::HintForgotten,
     Bug::ReadsWhileBootstrapping,
     Bug::OldCopyOverlooked,
 ];
 
 /// The bugs that can be observed when clients use conditional writes.
-const CAS_BUGS: [Bug; 8] = [
+const CAS_BUGS: [Bug; 9] = [
     Bug::VersionWithoutQuery,
     Bug::PromiseIgnored,
     Bug::ReadIgnoresPromise,
+    Bug::ScanIgnoresPromise,
     Bug::RewriteChangesVersion,
     Bug::BaseIgnored,
     Bug::ReevaluatedAfterPreemption,
@@ -439,13 +441,14 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         // With more copies, what one replica has lost comes from the others.
         Bug::AckBeforeSync | Bug::ReplaySkips => plan.replication_factor == 1 && plan.faults.crashes,
         Bug::BlockUnchecked => plan.faults.rot,
-        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => plan.replication_factor == 3,
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted | Bug::ScanShowsMinorityRow => plan.replication_factor == 3,
         // Only a batch that fails on its way can be forgotten.
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::ReadsWhileBootstrapping => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
+        Bug::ScanIgnoresPromise => plan.replication_factor == 3 && !plan.mixes_releases(),
         _ if CAS_BUGS.contains(&bug) => plan.replication_factor == 3,
         _ => true,
     }
@@ -473,8 +476,8 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             ..plan
         },
         // Replicas miss many deletions, crashes lose the hints, and no anti-entropy makes up for them.
-        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => sim::plan::Plan {
-            write_quorum: if bug == Bug::TombstoneUnrepaired { 1 } else { 2 },
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted | Bug::ScanShowsMinorityRow => sim::plan::Plan {
+            write_quorum: if bug == Bug::TombstonesOmitted { 2 } else { 1 },
             read_quorum: 2,
             contenders: 0,
             keys: 8,

@@ -13,6 +13,7 @@
 //! is safe and costs its writer a read.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -41,8 +42,16 @@ pub(crate) struct Promises {
     /// The ballot fences that reads have raised, by key hash. They concern only prepare messages that are already under
     /// way, which no later process receives, so they need not be durable.
     fences: [Version; FENCES],
+    /// The pages that are being read for majority scans, each with the keys whose promises were fulfilled meanwhile.
+    readers: Vec<(PageReader, Vec<Box<[u8]>>)>,
+    /// The number of such pages so far.
+    reads_begun: u64,
     tunables: Tunables,
 }
+
+/// Identifies the read of a page, from [`Promises::begin_read`] to [`Promises::end_read`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PageReader(u64);
 
 #[derive(Debug)]
 struct OpenPromise {
@@ -151,6 +160,9 @@ impl Promises {
             let max_promised = self.fulfilled[0].entry(key_token(key)).or_default();
             *max_promised = open.max_promised.max(*max_promised);
             self.open.remove(key);
+            for (_, fulfilled) in &mut self.readers {
+                fulfilled.push(key.into());
+            }
             if self.fulfilled[0].len() >= self.tunables.promises_fulfilled_max {
                 self.forget();
             }
@@ -175,6 +187,30 @@ impl Promises {
             open.is_old = !is_reported;
         }
         abandoned
+    }
+
+    /// Begins to collect the keys whose promises are fulfilled, because a page that waits for the disk may return
+    /// their earlier rows.
+    pub(crate) fn begin_read(&mut self) -> PageReader {
+        self.reads_begun += 1;
+        let reader = PageReader(self.reads_begun);
+        self.readers.push((reader, Vec::new()));
+        reader
+    }
+
+    /// Returns the keys whose promises were fulfilled since the read began.
+    pub(crate) fn end_read(&mut self, reader: PageReader) -> Vec<Box<[u8]>> {
+        let at = self.readers.iter().position(|(other, _)| *other == reader);
+        self.readers.swap_remove(at.expect("a read ends once")).1
+    }
+
+    pub(crate) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns the keys with an open promise in ascending order, from `lowest` on.
+    pub(crate) fn open_keys_from(&self, lowest: &[u8]) -> impl Iterator<Item = &[u8]> + use<'_> {
+        self.open.range::<[u8], _>((Bound::Included(lowest), Bound::Unbounded)).map(|(key, _)| &**key)
     }
 
     pub(crate) fn list_open(&self) -> OpenPromises {

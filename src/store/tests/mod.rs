@@ -34,6 +34,7 @@ mod ingestion;
 mod large_values;
 mod long_groups;
 mod malformed_files;
+mod marked_promises;
 mod merges;
 mod offline_salvage;
 mod reopening;

@@ -99,7 +99,7 @@ fn an_rpc_names_its_separator_and_omits_the_fields_that_have_their_defaults() {
     let hello = Hello { epoch: 0, seen_generation: None, purged_ms: 0, partitioner, ..initiator() };
     let request = HelloRequest { hello, purpose: Purpose::Rpc };
     let head = String::from_utf8(request.head("b:8081")).unwrap();
-    let end = format!("X-KV-Speaks: 14\r\nX-KV-Groups: %3b\r\nX-KV-Fields: {}\r\nX-KV-Call: yes\r\n\r\n", hello.fields);
+    let end = format!("X-KV-Speaks: 15\r\nX-KV-Groups: %3b\r\nX-KV-Fields: {}\r\nX-KV-Call: yes\r\n\r\n", hello.fields);
     assert!(head.ends_with(&end), "{head}");
     assert_eq!(HelloRequest::read(fields(head.as_bytes())), Ok(request));
 }

@@ -8,7 +8,7 @@
 //! past    = version, (00 state | 01 last change | 02 record, attempt u32)
 //! flags   = range: 1 FROM, 2 AFTER, 4 TO, 8 SLICES
 //!           options: 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows), 8 WITH_SIZES (only with KEYS_ONLY),
-//!                    16 PAST
+//!                    16 PAST, 32 MARK_PROMISES
 //! ```
 
 use crate::base::codec::put_version;
@@ -43,6 +43,7 @@ pub(crate) struct ScanOptions {
     pub live_at_ms: Option<u64>,
     pub projection: Projection,
     pub past: Option<PastView>,
+    pub marks_promises: bool,
 }
 
 pub(super) const SCAN: u8 = 0x07;
@@ -57,6 +58,7 @@ const KEYS_ONLY: u8 = 2;
 const LIVE_ONLY: u8 = 4;
 const WITH_SIZES: u8 = 8;
 const PAST: u8 = 16;
+const MARK_PROMISES: u8 = 32;
 
 impl<'a> Scan<'a> {
     /// A value of `rows_max` that requests no rows. The scan only checks that the entire shard is readable.
@@ -73,6 +75,7 @@ impl<'a> Scan<'a> {
                 | flag(KEYS_ONLY, options.projection != Projection::Values)
                 | flag(WITH_SIZES, options.projection == Projection::Sizes)
                 | flag(PAST, options.past.is_some())
+                | flag(MARK_PROMISES, options.marks_promises)
                 | flag(LIVE_ONLY, options.live_at_ms.is_some()),
         );
         out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
@@ -134,7 +137,7 @@ fn read_past(cursor: &mut Cursor<'_>) -> Result<PastView, Malformed> {
 }
 
 fn read_options(cursor: &mut Cursor<'_>) -> Result<ScanOptions, Malformed> {
-    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY | WITH_SIZES | PAST)?;
+    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY | WITH_SIZES | PAST | MARK_PROMISES)?;
     Ok(ScanOptions {
         direction: match flags & REVERSE {
             0 => Direction::Forward,
@@ -142,6 +145,7 @@ fn read_options(cursor: &mut Cursor<'_>) -> Result<ScanOptions, Malformed> {
         },
         live_at_ms: (flags & LIVE_ONLY != 0).then(|| cursor.u64()).transpose()?,
         past: (flags & PAST != 0).then(|| read_past(cursor)).transpose()?,
+        marks_promises: flags & MARK_PROMISES != 0,
         projection: match flags & (KEYS_ONLY | WITH_SIZES) {
             0 => Projection::Values,
             KEYS_ONLY => Projection::Keys,
@@ -169,6 +173,7 @@ mod tests {
             live_at_ms: Some(0x0102),
             projection: Projection::Keys,
             past: None,
+            marks_promises: true,
         });
         let view = PastView {
             at: crate::base::version::Version { hlc: 5, origin: 6 },
@@ -178,7 +183,7 @@ mod tests {
         let sizes = scan(ScanOptions { projection: Projection::Sizes, ..ScanOptions::default() });
         let none = scan(ScanOptions::default());
         for (message, kind, body) in [
-            (all, 0x07, &b"\x07\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..]),
+            (all, 0x07, &b"\x27\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..]),
             (past, 0x07, b"\x10\x05\0\0\0\0\0\0\0\x06\0\0\0\x02\x07\0\0\0\x01\x02\0\x03\0\0\0\x01a"),
             (none, 0x07, b"\0\x01\x02\0\x03\0\0\0\x01a"),
             (sizes, 0x07, b"\x0a\x01\x02\0\x03\0\0\0\x01a"),

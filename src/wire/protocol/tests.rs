@@ -212,7 +212,7 @@ fn keys_values_and_bounds_keep_their_limits() {
 
 #[test]
 fn unknown_flags_and_states_are_rejected() {
-    for (kind, known) in [(READ, 1), (SCAN, 31), (PAGE, 1)] {
+    for (kind, known) in [(READ, 1), (SCAN, 63), (PAGE, 1)] {
         let sample = samples::all().into_iter().find(|message| message.kind() == kind);
         let mut bytes = body(&sample.unwrap());
         bytes[0] |= known + 1;

@@ -27,7 +27,7 @@ def fields(end):
     print("X-KV-Topology: 00c0ffee00000001")
     print(f"X-KV-Nonce: {nonces[end]:016x}")
     print("X-KV-Secret: yes")
-    print("X-KV-Speaks: 14")
+    print("X-KV-Speaks: 15")
     print("X-KV-Epoch: 5")
     print("X-KV-Heard:", (1 << 32) + 1)
     print("X-KV-Purged: 1700000000000")

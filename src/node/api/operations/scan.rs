@@ -52,9 +52,9 @@ impl ScanResponse {
         let level = request.level;
         let needed = context.core.admission().read_quorum(level)?;
         // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
-        let waits_for_intents =
+        let is_majority =
             needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
-        let isolation = Isolation::of_present(waits_for_intents);
+        let isolation = Isolation::of_present(is_majority);
         Ok(ScanResponse::start(context, connection, &mut request, Readers::fewest(needed), isolation)?)
     }
 
@@ -130,7 +130,7 @@ impl ScanResponse {
                     break Progress::Aborted;
                 }
                 ScanChunk::Failed(failure) => {
-                    let key = context.coordinator.scans.locked_key(self.ticket).unwrap_or_default();
+                    let key = context.coordinator.scans.failed_key(self.ticket).unwrap_or_default();
                     encoder.error(out, call.options, &ApiError::from(PastFailure::of_key(failure, key)));
                     break Progress::Done;
                 }

@@ -4,16 +4,17 @@
 //! A source is one shard of one node. A standalone node has one source for each shard. In a cluster, each slice is read
 //! from R replicas: a node's sources cover the slices for which it was chosen, and the merge picks the newest version
 //! of each key. The sources of a failed node end with the rows that they have returned, and other sources continue from
-//! there. After a dispute ([`LiveMerge`]) all sources are replaced, and their pages are discarded.
+//! there. A key that the pages do not settle is read by itself ([`LiveMerge`]).
 //!
-//! A peer whose slices are all read on this node too sends only keys and versions. A newer row there is a dispute.
+//! A peer whose slices are all read on this node too sends only keys and versions.
 //!
-//! A scan holds at most two pages per source, plus the caller's buffer. It is not a snapshot: each row was current at
-//! some moment of the scan, and a key that is present throughout is never missed.
+//! A scan holds at most two pages per source, the rows behind an unsettled key, and the caller's buffer. It is not a
+//! snapshot: each row was current at some moment of the scan, and a key that is present throughout is never missed.
 
 pub(crate) mod listing;
 
 use self::listing::Listing;
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::{PastView, Selection};
 use crate::base::limits::{JOINED_PAGES_MAX, PUT_BODY_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
@@ -22,9 +23,8 @@ use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
-use crate::cluster::live_merge::Isolation;
-use crate::cluster::live_merge::{LiveMerge, Step};
-use crate::cluster::merge::InvalidPage;
+use crate::cluster::live_merge::{Isolation, LiveMerge, Wanted};
+use crate::cluster::merge::{InvalidPage, Step};
 use crate::node::core::sources::{ScanSource, standalone_sources};
 
 /// The length of a row in a response, until the first rows have shown it.
@@ -59,7 +59,7 @@ pub(crate) struct ScanQuery {
 /// The sources that a scan merges.
 pub(crate) struct ScanSources {
     pub sources: Vec<ScanSource>,
-    /// The number of sources that cover each key, normally R.
+    /// The most sources that cover any one key, normally R.
     pub replicas_per_key: u16,
 }
 
@@ -83,8 +83,6 @@ pub(crate) struct PageRequest {
 struct Stream {
     source: ScanSource,
     is_abandoned: bool,
-    /// True if local sources read all keys of this peer's source, so that their values need not cross the network.
-    is_read_locally: bool,
     /// The most rows that the next page is asked for.
     rows_max: usize,
     /// The rows that the last page had for each entry of the response. Only in a listing are they more than one.
@@ -93,12 +91,12 @@ struct Stream {
 
 /// The merge of one scan.
 pub(crate) struct ScanMerge {
-    /// After a dispute, the range starts at the disputed key.
+    /// In the second pass of a listing, the range starts where that pass does.
     query: ScanQuery,
     /// Rows that have expired by this time are left out.
     now_ms: u64,
     streams: Vec<Stream>,
-    /// The number of the first stream. Lower numbers belong to the sources before the last dispute.
+    /// The number of the first stream. Lower numbers belong to the first pass of a listing.
     first_id: usize,
     replicas_per_key: u16,
     merge: LiveMerge,
@@ -118,15 +116,12 @@ pub(crate) struct ScanMerge {
 /// Why [`ScanMerge::write`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanProgress {
-    /// A page must arrive first.
+    /// A page or the row of an unsettled key must arrive first.
     Blocked,
     /// The buffer has reached the requested length.
     Full,
-    /// The scan must start again at a key, because replicas may disagree about that key, or for the second pass of a
-    /// listing. The caller must choose sources for [`ScanMerge::resolve_dispute`].
-    Disputed,
-    /// The next key has an intent. The caller must read [`ScanMerge::locked_key`] for [`ScanMerge::add_unlocked`].
-    Locked,
+    /// The second pass of a listing begins. The caller must choose sources for [`ScanMerge::restart`].
+    Restart,
     /// The response is complete.
     Done,
 }
@@ -135,18 +130,6 @@ impl ScanQuery {
     /// Returns the hash of the key group that contains the whole range, if there is one.
     pub(super) fn group(&self, partitioner: Partitioner) -> Option<PlacementHash> {
         partitioner.hash_of_range(self.from.as_deref()?, self.to.as_deref()?)
-    }
-
-    /// Makes the range start at `key`, for the sources that replace the present ones.
-    fn restart_at(&mut self, key: &[u8]) -> ScanProgress {
-        match self.direction {
-            Direction::Forward => self.from = Some(key.into()),
-            Direction::Reverse => self.to = Some(key.into()),
-        }
-        if let Some(listing) = &mut self.listing {
-            listing.on_restart();
-        }
-        ScanProgress::Disputed
     }
 }
 
@@ -200,18 +183,14 @@ impl ScanMerge {
         self.merge.isolation.at()
     }
 
-    fn wait_for_key(&mut self) -> ScanProgress {
-        self.merge.wait_for_key();
-        ScanProgress::Locked
+    /// Takes the next unsettled key, which the caller must read for [`ScanMerge::add_read`].
+    pub(crate) fn next_key_to_read(&mut self) -> Option<Box<[u8]>> {
+        if self.is_done { None } else { self.merge.next_key_to_read() }
     }
 
-    pub(crate) fn locked_key(&self) -> Option<&[u8]> {
-        self.merge.locked_key()
-    }
-
-    /// Adds the row that the awaited key has without its intent.
-    pub(crate) fn add_unlocked(&mut self, entry: Option<Entry<'_>>) {
-        self.merge.add_unlocked(entry, self.query.writer.projection);
+    /// Adds the row of an unsettled key. Returns false if the response no longer needs it.
+    pub(crate) fn add_read(&mut self, key: &[u8], entry: Option<Entry<'_>>) -> bool {
+        !self.is_done && self.merge.add_read(key, entry, self.query.writer.projection)
     }
 
     /// True if the client has set a limit on the number of rows.
@@ -224,31 +203,29 @@ impl ScanMerge {
         if self.is_done {
             return None;
         }
-        let wanted = self.merge.next_page_request()?;
-        let stream = &self.streams[wanted.stream];
+        let (at, after) = self.merge.next_page_request()?;
+        let stream = &self.streams[at];
         let query = &self.query;
         let past = self.at().map(|at| PastView { at, selection: Selection::State });
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
-        let leaves_out_values = stream.is_read_locally && !wanted.with_tombstones;
-        if leaves_out_values {
-            self.merge.leave_out_values(wanted.stream);
-        }
+        let leaves_out_values = !self.merge.has_values(at);
         let range = ScanRange {
             from: query.from.clone(),
-            after: query.seek_from(wanted.after.as_deref()).or(wanted.after),
+            after: query.seek_from(after.as_deref()).or(after),
             to: query.to.clone(),
             with_tombstones: true,
             slices: stream.source.slices.clone(),
             direction: query.direction,
             past,
-            live_at_ms: (!wanted.with_tombstones && past.is_none()).then_some(self.now_ms),
+            live_at_ms: past.is_none().then_some(self.now_ms),
+            marks_promises: self.merge.isolation == Isolation::Majority && !bugs::is_active(Bug::ScanIgnoresPromise),
             projection: match query.writer.projection {
                 Projection::Values if ignores_rows || leaves_out_values => Projection::Keys,
                 projection => projection,
             },
             ..ScanRange::default()
         };
-        let id = self.first_id + wanted.stream;
+        let id = self.first_id + at;
         Some(PageRequest {
             id,
             range,
@@ -308,11 +285,11 @@ impl ScanMerge {
         }
     }
 
-    /// Discards all sources and their pages, and reads from the disputed key on with the given sources.
-    pub(crate) fn resolve_dispute(&mut self, sources: ScanSources) {
+    /// Discards all sources and their pages, and begins the second pass of a listing with the given sources.
+    pub(crate) fn restart(&mut self, sources: ScanSources) {
         self.first_id += self.streams.len();
         self.streams.clear();
-        self.merge = self.merge.after_dispute();
+        self.merge.clear();
         self.replicas_per_key = sources.replicas_per_key;
         self.add_sources(sources.sources, None);
     }
@@ -324,22 +301,24 @@ impl ScanMerge {
         let local_slices =
             sources.first().filter(|source| source.node.is_none()).map(|source| slices_of(source).clone());
         let local_slices = local_slices.filter(|_| self.query.writer.projection == Projection::Values);
-        self.merge.extend(sources.len(), after);
+        // The values of a peer need not cross the network if local sources read all of its keys.
+        let has_values = |source: &ScanSource| {
+            source.node.is_none() || !local_slices.as_ref().is_some_and(|local| local.includes(slices_of(source)))
+        };
+        self.merge.extend(sources.iter().map(has_values), self.replicas_per_key, after);
         for source in sources {
             let rows_max = match self.query.listing {
                 Some(_) => listing::rows_per_seek(&source),
                 None => JOINED_PAGES_MAX * SCAN_PAGE_ROWS,
             };
-            let is_read_locally =
-                source.node.is_some() && local_slices.as_ref().is_some_and(|local| local.includes(slices_of(&source)));
-            self.streams.push(Stream { source, is_abandoned: false, is_read_locally, rows_max, rows_per_entry: 1 });
+            self.streams.push(Stream { source, is_abandoned: false, rows_max, rows_per_entry: 1 });
         }
     }
 
     /// The number of rows to request for one page. With a limit, a row of the response is in a given one of S sources
     /// with probability R / S. Requesting three standard deviations more than that share makes a second page rare, and
     /// a short scan over many shards does not read 256 rows from each. One additional row shows whether any follow the
-    /// last. Pages that contain tombstones grow with the number of dead keys so far.
+    /// last. Pages grow with the number of keys so far that have turned out to be dead.
     fn page_rows(&self, stream: &Stream, leaves_out_values: bool) -> usize {
         let source_count = self.streams.len() as f64;
         let probability = (f64::from(self.replicas_per_key) / source_count).min(1.0);
@@ -372,7 +351,7 @@ impl ScanMerge {
     /// trusted.
     pub(crate) fn add(&mut self, id: usize, page: Page) -> Result<(), InvalidPage> {
         let at = id.checked_sub(self.first_id).filter(|at| *at < self.streams.len()).ok_or(InvalidPage)?;
-        let Page { rows, resume, omits_dead_rows } = page;
+        let rows = &page.rows;
         let within = |row: Row<'_>| {
             self.query.from.as_deref().is_none_or(|from| row.key >= from)
                 && self.query.to.as_deref().is_none_or(|to| row.key <= to)
@@ -382,13 +361,13 @@ impl ScanMerge {
             return Err(InvalidPage);
         }
         if let Some(listing) = &self.query.listing {
-            listing.size_next_page(&mut self.streams[at], &rows, self.now_ms);
+            listing.size_next_page(&mut self.streams[at], rows, self.now_ms);
         }
         let lacks_size = |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
         if self.query.writer.projection == Projection::Sizes && rows.iter().any(lacks_size) {
             return Err(InvalidPage);
         }
-        self.merge.add(at, rows, resume, omits_dead_rows)
+        self.merge.add(at, page)
     }
 
     /// Appends the rows that are available, until `out` holds `bytes_max` bytes. A scan with a limit then ends.
@@ -400,10 +379,8 @@ impl ScanMerge {
         let streams = &self.streams;
         let covers = |at: usize, hash| covers(&streams[at].source, hash);
         while self.rows_left > 0 {
-            let row = match self.merge.next(covers) {
-                Step::Row(row) => row,
-                Step::Disputed(key) => return self.query.restart_at(key),
-                Step::Locked(_) => return self.wait_for_key(),
+            let row = match self.merge.next(covers, Wanted { rows: self.rows_left, skipped_prefix: None }) {
+                Step::Next(row) => row,
                 Step::Blocked => return ScanProgress::Blocked,
                 Step::Done => return self.end(out, None),
             };
@@ -426,12 +403,12 @@ impl ScanMerge {
     fn end_at_limit(&mut self, out: &mut Vec<u8>) -> ScanProgress {
         if self.query.direction == Direction::Forward {
             // Appending a zero byte gives the smallest key that is greater than the last.
-            let has_more = !self.merge.pages().is_exhausted();
+            let has_more = !self.merge.is_exhausted();
             return self.end(out, has_more.then(|| [&self.last_key[..], b"\0"].concat()));
         }
         // No short key directly precedes the last one, so the next page begins at a key that a source has named.
-        let next_key = match self.merge.next(|_, _| false) {
-            Step::Row(Row { key, .. }) | Step::Disputed(key) | Step::Locked(key) => Some(key.to_vec()),
+        let next_key = match self.merge.next_key() {
+            Step::Next(key) => Some(key),
             Step::Done => None,
             Step::Blocked => match self.merge.pages().current_key() {
                 Some(key) if *key < *self.last_key => Some(key.to_vec()),

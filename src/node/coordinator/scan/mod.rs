@@ -51,7 +51,7 @@ pub(crate) enum ScanChunk<'a> {
 pub(crate) struct Scans {
     open: Slab<Box<PendingScan>>,
     quota: Quota,
-    /// For the reads of keys that have an intent.
+    /// For the reads of unsettled keys.
     registers: Rc<Registers>,
 }
 
@@ -129,8 +129,8 @@ impl Scans {
     }
 
     /// Returns the key that a scan was reading by itself when it failed, if any.
-    pub(crate) fn locked_key(&self, ticket: u64) -> Option<&[u8]> {
-        self.open.get(ticket)?.merge.locked_key()
+    pub(crate) fn failed_key(&self, ticket: u64) -> Option<&[u8]> {
+        self.open.get(ticket)?.failed_key.as_deref()
     }
 
     /// Lets a scan fail as overloaded, and drops the requests for its pages that are queued on this core.
@@ -162,9 +162,9 @@ impl Scans {
         }
     }
 
-    pub(super) fn on_unlocked(&mut self, core: &mut Core, ticket: u64, row: Result<Option<OwnedEntry>, Failure>) {
+    fn on_key_read(&mut self, core: &mut Core, ticket: u64, key: Box<[u8]>, row: Result<Option<OwnedEntry>, Failure>) {
         if let Some(scan) = self.open.get_mut(ticket) {
-            scan.on_unlocked(core, row);
+            scan.on_key_read(core, key, row);
         }
     }
 

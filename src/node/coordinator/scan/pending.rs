@@ -39,7 +39,7 @@ pub(super) struct PendingScan {
     ticket: u64,
     connection: Token,
     pub tenant: Tenant,
-    pub merge: ScanMerge,
+    merge: ScanMerge,
     /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
     /// more are written.
     body: Vec<u8>,
@@ -48,6 +48,8 @@ pub(super) struct PendingScan {
     /// True once part of the response has been handed to the connection.
     is_streaming: bool,
     pub failure: Option<Failure>,
+    /// The key whose read has caused the failure, if any.
+    pub failed_key: Option<Box<[u8]>>,
     /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
     pub accounted_bytes: usize,
     replicas: ScanReplicas,
@@ -78,6 +80,7 @@ impl PendingScan {
             progress: ScanProgress::Blocked,
             is_streaming: false,
             failure: None,
+            failed_key: None,
             accounted_bytes: 0,
             replicas,
             is_retry_scheduled: false,
@@ -116,23 +119,13 @@ impl PendingScan {
             core.shards.counters.add(Metric::ScanKeys, self.merge.rows_written() - rows_before);
             self.update_memory(bytes);
         }
-        if self.progress == ScanProgress::Disputed {
+        if self.progress == ScanProgress::Restart {
             self.progress = ScanProgress::Blocked;
-            let resolved = self.replicas.resolve_dispute(core, &mut self.merge);
-            self.fail_on_error(core, resolved);
+            let restarted = self.replicas.restart(core, &mut self.merge);
+            self.fail_on_error(core, restarted);
         }
-        // Only a transaction's record can tell the value under an intent, so the merge waits for a read of that key.
-        if let Some(key) = self.merge.locked_key().filter(|_| self.progress == ScanProgress::Locked) {
-            self.progress = ScanProgress::Blocked;
-            let key = key.to_vec();
-            let at = self.merge.at();
-            let readers = self.replicas.readers.clone();
-            let read = async move |registers: &Registers| match at {
-                Some(at) => PastReader { registers, readers }.state(&key, at, Selection::State).await,
-                None => registers.retry(async || registers.read(&key).await).await,
-            };
-            let ticket = self.ticket;
-            self.registers.spawn(read, move |coordinator, core, row| coordinator.scans.on_unlocked(core, ticket, row));
+        while let Some(key) = self.merge.next_key_to_read() {
+            self.read_key(key);
         }
         self.merge.wanted_bytes = self.wanted_bytes(&core.shards.memory);
         // A page request that fails replaces its source, which can make further pages necessary.
@@ -141,6 +134,24 @@ impl PendingScan {
         {
             self.request_page(core, request);
         }
+    }
+
+    /// Starts to read a key that the pages have not settled, as a GET at the scan's level and time would.
+    #[cold]
+    fn read_key(&self, key: Box<[u8]>) {
+        let at = self.merge.at();
+        let readers = self.replicas.readers.clone();
+        let read = async move |registers: &Registers| {
+            let row = match at {
+                Some(at) => PastReader { registers, readers }.state(&key, at, Selection::State).await,
+                None => registers.retry(async || registers.get(&key, readers.needed).await).await,
+            };
+            (key, row)
+        };
+        let ticket = self.ticket;
+        self.registers.spawn(read, move |coordinator, core, (key, row)| {
+            coordinator.scans.on_key_read(core, ticket, key, row);
+        });
     }
 
     /// Returns the bytes that are worth fetching from peers in one round trip, or 0 if memory allows only single pages.
@@ -157,7 +168,7 @@ impl PendingScan {
     }
 
     fn request_page(&mut self, core: &mut Core, request: PageRequest) {
-        let PageRequest { id, source, range, rows_max } = request;
+        let PageRequest { id, source, mut range, rows_max } = request;
         let (Some(node), Some(cluster)) = (source.node, &mut core.cluster) else {
             let reply_to = CoordinatorTicket::ScanPage { scan: self.ticket, source: id }.into();
             return core.shards.scan(source.shard, range, rows_max, reply_to);
@@ -168,6 +179,7 @@ impl PendingScan {
             return self.replan(core);
         }
         let deadline = core.shards.rt.now() + cluster.members.config.timeout;
+        range.marks_promises &= peers.marks_promises(node);
         let message = page_request(source.shard, &range, rows_max);
         let tag = CoordinatorTag::ScanPage { scan: self.ticket, source: id }.into();
         let sent = peers.send(node, self.replicas.group, tag, &message);
@@ -276,10 +288,18 @@ impl PendingScan {
         self.resume(core);
     }
 
-    /// Handles the read of a key that had an intent.
-    pub(super) fn on_unlocked(&mut self, core: &mut Core, row: Result<Option<OwnedEntry>, Failure>) {
-        let added = row.map(|row| self.merge.add_unlocked(row.as_ref().map(OwnedEntry::as_entry)));
-        self.fail_on_error(core, added);
+    /// Handles the result of the read of an unsettled key. A failure does not count if the response has done without
+    /// that key.
+    pub(super) fn on_key_read(&mut self, core: &mut Core, key: Box<[u8]>, row: Result<Option<OwnedEntry>, Failure>) {
+        let entry = row.as_ref().ok().and_then(Option::as_ref).map(OwnedEntry::as_entry);
+        let was_awaited = self.merge.add_read(&key, entry);
+        if let Err(failure) = row
+            && was_awaited
+            && self.failure.is_none()
+        {
+            self.failure = Some(failure);
+            self.failed_key = Some(key);
+        }
         self.resume(core);
     }
 
@@ -334,9 +354,7 @@ impl PendingScan {
         self.failure.is_some()
             || match self.progress {
                 ScanProgress::Done | ScanProgress::Full => true,
-                ScanProgress::Blocked | ScanProgress::Disputed | ScanProgress::Locked => {
-                    self.is_streaming && !self.body.is_empty()
-                }
+                ScanProgress::Blocked | ScanProgress::Restart => self.is_streaming && !self.body.is_empty(),
             }
     }
 

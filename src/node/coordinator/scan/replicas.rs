@@ -10,7 +10,7 @@
 //! further, because it may have been restarted and its replacement may be the next to stop.
 //!
 //! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, when
-//! one fails during a joint epoch, and after a dispute about a key.
+//! one fails during a joint epoch, and for the second pass of a listing.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +21,7 @@ use crate::base::scan::Direction;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
+use crate::cluster::scan_plan::readers_per_slice_max;
 use crate::node::coordinator::readers::Readers;
 use crate::node::core::sources::planner::{SourcePlanner, plan_slice_scan};
 use crate::node::core::sources::sources_of_plan;
@@ -39,9 +40,6 @@ pub(super) struct ScanReplicas {
     outstanding: Vec<PageRequest>,
     /// The members that have failed, each with the key after which it could not continue.
     failed: Vec<(NodeId, Option<Box<[u8]>>)>,
-    /// The members that failed before the last dispute. A dispute chooses them only if it cannot do without them,
-    /// because a member that hangs would otherwise cost a timeout for each dispute.
-    failed_before_dispute: Vec<NodeId>,
 }
 
 /// A page request to a peer that has not been answered.
@@ -58,15 +56,7 @@ impl ScanReplicas {
         epoch: u64,
         direction: Direction,
     ) -> ScanReplicas {
-        ScanReplicas {
-            readers,
-            group,
-            epoch,
-            direction,
-            outstanding: Vec::new(),
-            failed: Vec::new(),
-            failed_before_dispute: Vec::new(),
-        }
+        ScanReplicas { readers, group, epoch, direction, outstanding: Vec::new(), failed: Vec::new() }
     }
 
     /// Records that a page has been requested.
@@ -116,16 +106,6 @@ impl ScanReplicas {
         self.outstanding.retain(|request| request.node != node);
         self.failed.retain(|(lost, _)| *lost != node);
         self.failed.push((node, after));
-    }
-
-    /// Forgets the requests and the positions of failures, because the scan starts again at a disputed key.
-    fn on_dispute(&mut self) {
-        self.outstanding.clear();
-        for (node, _) in self.failed.drain(..) {
-            if !self.failed_before_dispute.contains(&node) {
-                self.failed_before_dispute.push(node);
-            }
-        }
     }
 
     /// True if this peer has already failed at or after this position.
@@ -178,13 +158,14 @@ impl ScanReplicas {
         Ok(())
     }
 
-    /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones. The second
-    /// pass of a listing begins in the same way, also on a standalone node.
-    pub(super) fn resolve_dispute(&mut self, core: &mut Core, merge: &mut ScanMerge) -> Result<(), Failure> {
-        self.on_dispute();
-        let has_failed = |node| self.failed_before_dispute.contains(&node);
+    /// Chooses the replicas for the second pass of a listing. One that has failed in the first pass is chosen only if
+    /// the scan cannot do without it, because it may cost another timeout.
+    pub(super) fn restart(&mut self, core: &mut Core, merge: &mut ScanMerge) -> Result<(), Failure> {
+        self.outstanding.clear();
+        let failed = std::mem::take(&mut self.failed);
+        let has_failed = |node| failed.iter().any(|(lost, _)| *lost == node);
         let sources = self.choose(core, has_failed).or_else(|_| self.choose(core, |_| false))?;
-        merge.resolve_dispute(sources);
+        merge.restart(sources);
         Ok(())
     }
 
@@ -263,13 +244,9 @@ fn choose_sources(
         }
     })?;
     readers.widen(&mut plan, cluster, slice, is_excluded);
-    let per_key = if readers.is_thorough() {
-        cluster.members.replication_factor()
-    } else {
-        replicas_per_key(&cluster.members, needed, group)
-    };
-    Ok(ScanSources {
-        sources: sources_of_plan(cluster, local_shards, &plan, group),
-        replicas_per_key: per_key + u16::from(cluster.members.placement.next.is_some()),
-    })
+    let is_uniform =
+        needed != Required::LocalQuorum && !readers.is_thorough() && cluster.members.placement.next.is_none();
+    let replicas_per_key =
+        if is_uniform { replicas_per_key(&cluster.members, needed, group) } else { readers_per_slice_max(&plan) };
+    Ok(ScanSources { sources: sources_of_plan(cluster, local_shards, &plan, group), replicas_per_key })
 }

@@ -20,6 +20,7 @@ use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::quorum::Required;
 use crate::node::coordinator::{Coordinator, Purpose};
 use crate::node::core::Core;
 use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
@@ -108,9 +109,13 @@ impl Registers {
         self.held_until.get().is_some_and(|until| self.rt.now() < until)
     }
 
-    /// Reads a key through its proposer, once it has no intent.
-    pub(in crate::node::coordinator) fn read(&self, key: &[u8]) -> Operation<'_> {
-        self.propose(key, Command::Read, Needed::Majority)
+    /// Reads a key as a GET that needs this many replicas does.
+    pub(in crate::node::coordinator) fn get(&self, key: &[u8], needed: Required) -> Operation<'_> {
+        let key: Box<[u8]> = key.into();
+        self.start(true, move |coordinator, core, reply_to| match core.cluster {
+            Some(_) => coordinator.read_from_replicas(core, reply_to, key, needed),
+            None => coordinator.start_cas(core, reply_to, CasRequest::read(key, 1)),
+        })
     }
 
     /// Reads a key through its proposer, with any intent that it has.
@@ -118,7 +123,7 @@ impl Registers {
         self.propose(key, Command::Peek, Needed::Majority)
     }
 
-    /// Like [`Registers::read`] or [`Registers::peek`], as `command` says, but quicker if no round is under way.
+    /// Reads or peeks at a key, as `command` says. It asks the proposer only if a round is under way.
     pub(super) fn read_directly(&self, key: &[u8], command: Command) -> Operation<'_> {
         let request = CasRequest::new(key.into(), Proposal { command, needed: Needed::Majority });
         self.start(true, |coordinator, core, reply_to| coordinator.read_directly(core, reply_to, request))

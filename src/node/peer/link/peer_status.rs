@@ -12,7 +12,7 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::describe_too_old;
+use crate::wire::hello::{PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old};
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -189,6 +189,11 @@ impl Peers {
             }
             state => (state, missing_slices),
         }
+    }
+
+    /// True if a peer can mark the keys with open promises in the pages of a scan.
+    pub(crate) fn marks_promises(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_MARKED_PROMISES
     }
 
     /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be

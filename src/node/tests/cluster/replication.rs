@@ -130,7 +130,8 @@ fn scans_return_the_newest_row_of_their_replicas_or_fail() {
             wait_for_peer_state(&cluster, B, C, "up");
             wait_for_peer_state(&cluster, B, A, "down");
             wait_for_peer_state(&cluster, C, B, "up");
-            let scans = [B, C].map(|node| cluster.request(node, &get("/scan?r=2")));
+            // A scan repairs C, so the one that would have C's value must come first.
+            let scans = [C, B].map(|node| cluster.request(node, &get("/scan?r=2")));
             assert!(cluster.request(B, &get("/scan?r=3")).starts_with("503 "));
             cluster.world.kill(ip_of(C));
             wait_for_peer_state(&cluster, B, C, "down");

@@ -66,13 +66,13 @@ fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_de
         cluster.world.kill(ip_of(A));
         cluster.boot(C);
         cluster.world.run_for(SETTLE_TIME);
-        for node in [B, C] {
-            assert!(scans_return(&cluster, node, &live), "SEED={seed}");
-        }
         bugs::inject(Some(Bug::TombstonesOmitted));
         let is_right = scans_return(&cluster, C, &live);
         bugs::inject(None);
         assert!(!is_right, "SEED={seed}: C has no stale rows");
+        for node in [[B, C], [C, B]][seed as usize % 2] {
+            assert!(scans_return(&cluster, node, &live), "SEED={seed}");
+        }
     }
 }
 
@@ -118,7 +118,7 @@ fn diverge(cluster: &TestCluster, rng: &mut fastrand::Rng) -> Vec<(String, Strin
     live
 }
 
-/// The stale replica coordinates the scan. Its partner changes several times, between and during disputes.
+/// The stale replica coordinates the scan. Its partner changes several times, also while keys are being read.
 #[test]
 #[ignore = "long run"]
 fn a_slow_scan_of_replicas_that_disagree_returns_the_newest_rows_while_they_restart() {

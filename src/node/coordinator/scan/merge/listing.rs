@@ -17,7 +17,8 @@ use crate::base::limits::{LISTING_ROWS_PER_ENTRY, LISTING_ROWS_PER_PEER_ENTRY, S
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
-use crate::cluster::live_merge::Step;
+use crate::cluster::live_merge::Wanted;
+use crate::cluster::merge::Step;
 use crate::node::core::sources::ScanSource;
 
 /// The rule by which a listing groups keys.
@@ -111,11 +112,6 @@ impl Listing {
         stream.rows_per_entry = (page.len() / entries).max(1) as u64;
     }
 
-    /// Stops skipping, because the scan starts again at a key outside the skipped prefix.
-    pub(super) fn on_restart(&mut self) {
-        self.skipped = None;
-    }
-
     fn skips(&self, key: &[u8]) -> bool {
         (self.skipped.as_deref()).is_some_and(|prefix| key.starts_with(prefix))
     }
@@ -193,14 +189,18 @@ impl ScanMerge {
         let covers = |at: usize, hash| covers(&streams[at].source, hash);
         let listing = self.query.listing.as_mut().expect("checked by the caller");
         if let Some(key) = listing.overflow.take_if(|_| listing.pass == Pass::Rows) {
-            return self.query.restart_at(&key);
+            listing.skipped = None;
+            match self.query.direction {
+                Direction::Forward => self.query.from = Some(key),
+                Direction::Reverse => self.query.to = Some(key),
+            }
+            return ScanProgress::Restart;
         }
         while self.rows_left > 0 {
-            let row = match self.merge.next(covers) {
-                Step::Row(Row { key, .. }) | Step::Disputed(key) | Step::Locked(key) if listing.skips(key) => continue,
-                Step::Row(row) => row,
-                Step::Disputed(key) => return self.query.restart_at(key),
-                Step::Locked(_) => return self.wait_for_key(),
+            let wanted = Wanted { rows: self.rows_left, skipped_prefix: listing.skipped.as_deref() };
+            let row = match self.merge.next(covers, wanted) {
+                Step::Next(row) if listing.skips(row.key) => continue,
+                Step::Next(row) => row,
                 Step::Blocked => break,
                 Step::Done if listing.ignores_rows() => {
                     listing.flush(out);

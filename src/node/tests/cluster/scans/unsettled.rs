@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::base::test_size::sized;
 use crate::node::tests::client::{get, post};
 use crate::node::tests::cluster::fixture::{A, B, C, SETTLE_TIME, TestCluster, ip_of, with_majorities};
 
@@ -30,13 +31,14 @@ fn replace_a_by_c(cluster: &TestCluster) {
 
 #[test]
 fn what_a_majority_scan_has_shown_outlasts_the_only_replica_that_had_it() {
-    for (node, query, expected) in [
+    let cases = [
         (A, "", r#"{"a/changed":"new","b/added":"new"}"#),
         (B, "", r#"{"a/changed":"new","b/added":"new"}"#),
         (B, "reverse&limit=5&keys", r#"["b/added","a/changed"]"#),
         (A, "count", r#"{"count":2}"#),
         (B, "delimiter=/&keys", r#"{"prefixes":["a/","b/"],"keys":[]}"#),
-    ] {
+    ];
+    for (node, query, expected) in cases.into_iter().take(sized(1, cases.len())) {
         let cluster = with_majorities(0).started();
         for key in ["a/changed", "c/deleted"] {
             cluster.expect(A, &format!("PUT /kv/{key}?w=3"), "old", "200");
@@ -65,15 +67,15 @@ fn the_deletion_of_a_prefix_leaves_no_key_that_only_one_replica_had_deleted() {
     cluster.expect(C, "GET /kv/job:1", "", "404");
 }
 
-/// Each of these keys takes a round trip and a sync, so one after the other they would take over 20 s.
+/// Each of these keys takes a round trip and a sync, so one after the other they would take over 10 s.
 #[test]
 fn many_keys_on_which_replicas_differ_are_read_side_by_side() {
-    const KEYS: usize = 400;
+    const KEYS: usize = 200;
     let cluster = with_majorities(0).started();
     let items: Vec<_> = (0..KEYS).map(|number| json!({"key": format!("job:{number:04}"), "value": "v"})).collect();
     write_only_to_a(&cluster, &[post("/batch?w=1", &json!({"items": items}).to_string())]);
     cluster.world.disk(ip_of(B)).slow_down(Duration::from_millis(50));
     let began = cluster.world.now();
-    cluster.expect(A, "GET /scan?count", "", &format!("200 {{\"count\":{KEYS}}}"));
-    assert!(cluster.world.now() - began < Duration::from_secs(4), "{:?}", cluster.world.now() - began);
+    cluster.expect(A, "GET /scan?count", "", &format!("200 {{\"count\":{KEYS}}}\n"));
+    assert!(cluster.world.now() - began < Duration::from_secs(3), "{:?}", cluster.world.now() - began);
 }

@@ -1,6 +1,5 @@
 //! Tests of scans in which peers send only versions, because the coordinator has every key.
 
-use crate::base::bugs::{self, Bug};
 use crate::node::tests::client::{get, post, put};
 use crate::node::tests::cluster::fixture::{A, B, C, SETTLE_TIME, TestCluster, ip_of, with_majorities};
 
@@ -46,8 +45,4 @@ fn a_value_that_the_coordinator_lacks_is_fetched() {
     cluster.world.run_for(SETTLE_TIME);
     let expected = "200 {\"a\":\"\",\"b\":\"new\",\"c\":\"new\",\"d\":\"same\"}\n";
     assert_eq!(cluster.request(A, &get("/scan")), expected);
-    bugs::inject(Some(Bug::ValuelessRowReturned));
-    let without_values = cluster.request(A, &get("/scan"));
-    bugs::inject(None);
-    assert_ne!(without_values, expected);
 }

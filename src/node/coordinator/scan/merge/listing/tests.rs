@@ -12,6 +12,7 @@ use crate::base::record::{Entry, State};
 use crate::base::scan::Page;
 use crate::base::scan::Projection;
 use crate::base::version::Version;
+use crate::cluster::live_merge::Isolation;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::core::sources::ScanSource;
 
@@ -94,6 +95,12 @@ impl Replicas {
         page
     }
 
+    /// Returns the newest row of a key if it has a value.
+    fn get(&self, key: &[u8]) -> Option<Entry<'static>> {
+        let &(hlc, is_live) = self.members.iter().flatten().filter_map(|shard| shard.get(key)).max()?;
+        is_live.then(|| Entry { version: Version { hlc: hlc << 20, origin: 0 }, state: State::text("v") })
+    }
+
     /// Returns one response, and the key at which the next begins.
     fn respond(&mut self, query: &Query<'_>) -> (String, Option<Vec<u8>>) {
         let (writer, prefix_writer) = query.format.listing_writers();
@@ -107,6 +114,8 @@ impl Replicas {
             listing: Some(Box::new(Listing::new(delimiter, prefix_writer))),
         };
         let mut scan = ScanMerge::new(Partitioner::UNGROUPED, scan_query, self.sources(), 0);
+        scan.set_isolation(Isolation::of_present(self.rng.bool()));
+        let mut keys_to_read = Vec::new();
         let mut sent = Vec::new();
         let mut out = Vec::new();
         let mut requests = Vec::new();
@@ -115,17 +124,23 @@ impl Replicas {
             assert!(scan.query.listing.as_ref().unwrap().held_bytes() < query.bytes_max + 100);
             match progress {
                 ScanProgress::Done => break,
-                ScanProgress::Locked => panic!("no row has an intent"),
                 ScanProgress::Full => sent.append(&mut out),
-                ScanProgress::Disputed => {
+                ScanProgress::Restart => {
                     requests.clear();
-                    scan.resolve_dispute(self.sources());
+                    scan.restart(self.sources());
                 }
                 ScanProgress::Blocked => {
                     self.waits += usize::from(requests.is_empty());
                     requests.extend(std::iter::from_fn(|| scan.next_page_request()));
-                    let request = requests.swap_remove(self.rng.usize(..requests.len()));
-                    scan.add(request.id, self.page(&request)).expect("a valid page");
+                    keys_to_read.extend(std::iter::from_fn(|| scan.next_key_to_read()));
+                    let chosen = self.rng.usize(..requests.len() + keys_to_read.len());
+                    if chosen < requests.len() {
+                        let request = requests.swap_remove(chosen);
+                        scan.add(request.id, self.page(&request)).expect("a valid page");
+                    } else {
+                        let key = keys_to_read.swap_remove(chosen - requests.len());
+                        scan.add_read(&key, self.get(&key));
+                    }
                 }
             }
         }
