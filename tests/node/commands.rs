@@ -225,6 +225,24 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
 }
 
 #[test]
+fn a_command_checks_only_the_settings_that_it_uses() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let port = node.port.to_string();
+    let put = |variables: &[(&str, &str)]| {
+        output(command(dir.path()).envs(variables.iter().copied()).args(["put", "k", "1"]))
+    };
+    let env_file = dir.path().join(".env");
+    std::fs::write(&env_file, "CORS_ORIGINS=*\nCOMPRESSION=gzip\nKVSTORE_TOKEN=a\nNET_PORT=1\n").expect("a file");
+    printed(&put(&[("NET_PORT", &port), ("CACHE_SIZE", "large"), ("CLUSTER_PEERS", "a")]), 0);
+    printed(&put(&[("KVSTORE_URL", &port), ("TLS_MODE", "strict")]), 0);
+    assert!(refused(&put(&[("NET_PORT", &port), ("KVSTORE_ULR", &port)]), 2).1.contains("KVSTORE_URL?"));
+    std::fs::remove_file(&env_file).expect("it is ours");
+    std::fs::create_dir(&env_file).expect("scratch is writable");
+    printed(&put(&[("NET_PORT", &port)]), 0);
+}
+
+#[test]
 fn node_address_and_token_come_from_the_local_settings() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);

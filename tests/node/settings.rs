@@ -159,7 +159,10 @@ fn running_in_a_pod_beside_a_service_named_kvstore() {
         ("KVSTORE_PORT", "tcp://10.0.0.1:8081"),
         ("KVSTORE_PORT_8081_TCP_PORT", "8081"),
         ("CLUSTER_NAME", "production"),
+        ("CLUSTER_ZONE", "europe-west1-b"),
+        ("KVSTORE_VERSION", "1"),
     ];
+    write(dir.path(), ".env", b"CORS_ORIGIN=*\n");
     let node = Node::start(dir.path(), &variables, &["-cores", "1"]);
     assert!(!node.printed().contains("WARN"), "{}", node.printed());
     assert!(node.stop().success());

@@ -73,6 +73,7 @@ fn check_encryption(settings: &Settings) -> Result<(), StartError> {
 mod tests {
     use super::*;
     use crate::cli::config::load::apply_bytes;
+    use crate::cli::config::names::Checked;
 
     /// Checks assignments that are separated by spaces, first in the environment and then in a file.
     fn check_both(assignments: &str) -> [Result<(), StartError>; 2] {
@@ -81,7 +82,7 @@ mod tests {
         let mut from_environment = Settings::defaults();
         from_environment.apply_environment(variables.map(|(name, value)| (name.into(), value.into()))).unwrap();
         let mut from_file = Settings::defaults();
-        apply_bytes(".env", text.as_bytes(), false, &mut from_file).unwrap();
+        apply_bytes(".env", text.as_bytes(), Checked::AllSettings, &mut from_file).unwrap();
         [check(&from_environment), check(&from_file)]
     }
 

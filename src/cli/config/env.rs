@@ -82,7 +82,7 @@ impl Settings {
     }
 
     /// Returns each kind of token with the name of its setting.
-    pub(super) fn token_sources(&self) -> [(&'static str, &TokenSource); 3] {
+    pub(in crate::cli) fn token_sources(&self) -> [(&'static str, &TokenSource); 3] {
         [("CLIENT_TOKEN", &self.token), ("CLIENT_READ_TOKEN", &self.read_token), ("ADMIN_TOKEN", &self.admin_token)]
     }
 }
@@ -97,6 +97,7 @@ fn is_unset(assignment: &Assignment) -> bool {
 mod tests {
     use super::*;
     use crate::cli::config::load::apply_bytes;
+    use crate::cli::config::names::Checked;
     use crate::cli::config::settings::SETTINGS;
 
     fn environment(pairs: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)> {
@@ -183,7 +184,12 @@ mod tests {
         };
         let in_file = |value: &str| {
             let mut settings = Settings::defaults();
-            let applied = apply_bytes(".env", format!("{GROUP_SEPARATOR}={value}\r\n").as_bytes(), true, &mut settings);
+            let applied = apply_bytes(
+                ".env",
+                format!("{GROUP_SEPARATOR}={value}\r\n").as_bytes(),
+                Checked::Everything,
+                &mut settings,
+            );
             applied.ok().map(|()| separator(settings))
         };
         for value in ["#", "##", " ", "\t", " # ", "#a"] {

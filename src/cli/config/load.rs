@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::Settings;
 use super::env_file;
-use super::names::{check_environment, is_known, is_misspelt, unknown_setting};
+use super::names::{Checked, check_environment, unknown_setting};
 use super::paths::{SHELL_EXPANSION_HINT, resolve_data_dir, shell_expand};
 use super::settings::{SETTINGS, Setting, Source};
 use super::zones::adopt_replication_factor;
@@ -20,7 +20,8 @@ use crate::rt::blocking_fs;
 /// Loads the settings, and returns them with a warning if the data directory has a misleading name.
 pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Option<String>), StartError> {
     let mut settings = Settings::defaults();
-    read_file(args.env_file.as_deref(), &mut settings)?;
+    let checked = if args.env_file.is_some() { Checked::Everything } else { Checked::AllSettings };
+    read_file(args.env_file.as_deref(), checked, &mut settings)?;
     check_environment(std::env::vars_os())?;
     settings.apply_environment(std::env::vars_os()).map_err(invalid_setting)?;
     for (flag, value) in &args.values {
@@ -38,13 +39,36 @@ pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Option<Str
     Ok((settings, dir_warning))
 }
 
+/// Loads only the settings with these `names` from the environment and `.env`, for a command. A failure is a usage
+/// error, because commands reserve exit code 1 for a negative result.
+pub(super) fn load_only(names: &[&str]) -> Result<Settings, StartError> {
+    let checked = Checked::Only(names);
+    let used = || std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(|name| checked.uses(name)));
+    let load = || {
+        let mut settings = Settings::defaults();
+        settings.apply_environment(used()).map_err(invalid_setting)?;
+        if names.iter().all(|name| settings.source(name) != Source::Default) {
+            return Ok(settings);
+        }
+        checked.check(std::env::vars_os())?;
+        // Python's virtual environments are often directories of this name.
+        if !Path::new(".env").is_dir() {
+            read_file(None, checked, &mut settings)?;
+            // The environment overrides the file.
+            settings.apply_environment(used()).map_err(invalid_setting)?;
+        }
+        Ok(settings)
+    };
+    load().map_err(|refused| StartError { exit: 2, ..refused })
+}
+
 /// Returns an environment variable, if it is set and is valid UTF-8.
 pub(super) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 /// Applies the file `named`, or else `.env` if that exists.
-fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<(), StartError> {
+fn read_file(named: Option<&str>, checked: Checked<'_>, settings: &mut Settings) -> Result<(), StartError> {
     let path = named.unwrap_or(".env");
     let bytes = blocking_fs::read_small(Path::new(path)).map_err(|error| {
         StartError::new(
@@ -62,14 +86,14 @@ fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<(), StartEr
         };
         return Err(StartError::usage(format!("-env-file {path:?} does not exist"), hint));
     };
-    apply_bytes(path, &bytes, named.is_some(), settings)
+    apply_bytes(path, &bytes, checked, settings)
 }
 
-/// Applies the content of an env file. `is_named` is true if `-env-file` named the file.
+/// Applies the content of an env file.
 pub(in crate::cli) fn apply_bytes(
     path: &str,
     bytes: &[u8],
-    is_named: bool,
+    checked: Checked<'_>,
     settings: &mut Settings,
 ) -> Result<(), StartError> {
     let bad_line = |line: usize, why: &str| {
@@ -83,25 +107,29 @@ pub(in crate::cli) fn apply_bytes(
     if let Some(at) = text.text.lines().position(|line| line.contains('\0')) {
         return Err(bad_line(at + 1, &format!("the line {}", text::NOT_TEXT)));
     }
-    let parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
-    if let Some((bad, _)) = parsed.malformed.iter().find(|(_, head)| is_named || mentions_setting(head)) {
+    let mut parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
+    if let Some((bad, _)) = parsed.malformed.iter().find(|(_, head)| is_checked_line(head, checked)) {
         return Err(bad_line(bad.line, bad.why));
     }
     for assignment in &parsed.assignments {
         let (name, line) = (&assignment.key, assignment.line);
-        if is_named && !is_known(name) || is_misspelt(name, &assignment.value) {
+        if checked.refuses(name, &assignment.value) {
             return Err(unknown_setting(&Source::File { path: path.to_owned(), line }, name));
         }
-        if text.is_damaged && Setting::named(name).is_some() && !text::is_intact(&assignment.value) {
+        if text.is_damaged && checked.uses(name) && !text::is_intact(&assignment.value) {
             return Err(bad_line(line, &format!("{name} {}", text::NOT_TEXT)));
         }
     }
+    parsed.assignments.retain(|assignment| checked.uses(&assignment.key));
     settings.apply_file(path, &parsed.assignments).map_err(invalid_setting)
 }
 
-/// True if `head`, the part of a malformed line before any `=`, is meant for kvstore. Lower case may be prose.
-fn mentions_setting(head: &str) -> bool {
-    let is_ours = |name: &str| Setting::named(name).is_some() || is_misspelt(name, "");
+/// True if a malformed line is an error. `head` is its part before any `=`, in which lower case may be prose.
+fn is_checked_line(head: &str, checked: Checked<'_>) -> bool {
+    if matches!(checked, Checked::Everything) {
+        return true;
+    }
+    let is_ours = |name: &str| checked.uses(name) || checked.refuses(name, "");
     let mut words = head.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     is_ours(head.trim()) || words.any(|word| !word.contains(char::is_lowercase) && is_ours(word))
 }
@@ -112,7 +140,7 @@ mod tests {
 
     fn apply_default_file(text: &str) -> (Settings, Result<(), StartError>) {
         let mut settings = Settings::defaults();
-        let result = apply_bytes(".env", text.as_bytes(), false, &mut settings);
+        let result = apply_bytes(".env", text.as_bytes(), Checked::AllSettings, &mut settings);
         (settings, result)
     }
 
@@ -127,10 +155,21 @@ mod tests {
     }
 
     #[test]
+    fn a_command_checks_only_the_settings_that_it_uses() {
+        let mut settings = Settings::defaults();
+        let mut apply = |text: &str| apply_bytes(".env", text.as_bytes(), Checked::Only(&["NET_PORT"]), &mut settings);
+        apply("COMPRESSION=gzip\nCLIENT_TOKENS=a\nKVSTORE_TOKEN=a\nHISTORY: 1\nNET_PORT=8082").unwrap();
+        for line in ["NET_PORT=http", "NET_PROT=8082", "NET_PORT: 8082"] {
+            assert!(apply(line).is_err(), "{line}");
+        }
+        assert_eq!(settings.port, 8082);
+    }
+
+    #[test]
     fn every_line_of_a_named_file_is_validated() {
         let mut settings = Settings::defaults();
         let bytes = FOREIGN_ENV_FILE.as_bytes();
-        let bad = apply_bytes("my.env", bytes, true, &mut settings).unwrap_err();
+        let bad = apply_bytes("my.env", bytes, Checked::Everything, &mut settings).unwrap_err();
         assert!(bad.error.starts_with("my.env:4: "), "{bad:?}");
     }
 
@@ -155,10 +194,10 @@ mod tests {
     fn invalid_utf8_is_an_error_only_in_a_setting() {
         let mut settings = Settings::defaults();
         let comment = b"# caf\xe9\nNET_PORT=8082\n";
-        apply_bytes(".env", comment, true, &mut settings).unwrap();
+        apply_bytes(".env", comment, Checked::Everything, &mut settings).unwrap();
         assert_eq!(settings.port, 8082);
-        apply_bytes(".env", b"GREETING=caf\xe9\ncaf\xe9=1", false, &mut settings).unwrap();
-        let bad = apply_bytes(".env", b"\nKVSTORE_DIR=caf\xe9", false, &mut settings);
+        apply_bytes(".env", b"GREETING=caf\xe9\ncaf\xe9=1", Checked::AllSettings, &mut settings).unwrap();
+        let bad = apply_bytes(".env", b"\nKVSTORE_DIR=caf\xe9", Checked::AllSettings, &mut settings);
         assert_eq!(bad.unwrap_err().error, format!(".env:2: KVSTORE_DIR {}", text::NOT_TEXT));
     }
 
@@ -166,7 +205,7 @@ mod tests {
     #[test]
     fn utf_16_without_its_mark_is_refused() {
         let bytes: Vec<u8> = "CLIENT_TOKEN=0123456789abcdef".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let bad = apply_bytes(".env", &bytes, false, &mut Settings::defaults());
+        let bad = apply_bytes(".env", &bytes, Checked::AllSettings, &mut Settings::defaults());
         assert_eq!(bad.unwrap_err().error, format!(".env:1: the line {}", text::NOT_TEXT));
     }
 }

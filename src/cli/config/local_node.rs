@@ -3,27 +3,23 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::Settings;
-use super::load::load_settings;
+use super::load::load_only;
 use crate::cli::StartError;
-use crate::cli::args::Args;
 use crate::cli::args::url::parse_node_list;
 use crate::remote::HTTPS;
 use crate::rt::tls::Mode;
 
-/// Loads the settings with which a node would start in this environment and working directory. A failure is a
-/// usage error, because commands reserve exit code 1 for a negative result.
+/// Loads the settings that [`address`] needs, as a node would in this environment and working directory.
 pub(in crate::cli) fn settings() -> Result<Settings, StartError> {
-    let loaded = load_settings(&Args::default());
-    loaded.map(|(settings, _)| settings).map_err(|refused| StartError::usage(refused.error, refused.hint))
+    load_only(&["NET_LISTEN", "NET_PORT", "TLS_MODE"])
 }
 
 /// Returns the nodes in `KVSTORE_URL`, or else the local node.
 pub(in crate::cli) fn default_nodes() -> Result<Vec<String>, StartError> {
-    let settings = settings()?;
-    match &settings.url {
+    match &load_only(&["KVSTORE_URL"])?.url {
         Some(urls) => parse_node_list(urls)
             .map_err(|refused| StartError { error: format!("KVSTORE_URL: {}", refused.error), ..refused }),
-        None => Ok(vec![address(&settings)]),
+        None => Ok(vec![address(&settings()?)]),
     }
 }
 

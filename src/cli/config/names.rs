@@ -1,7 +1,8 @@
 //! Pure. Refuses names that are meant for kvstore and are no setting.
 //!
-//! The environment and a shared `.env` also hold the variables of other programs. There, a name is ours if it begins
-//! with `KVSTORE_`, is a setting with a typo, or is a setting with another of our prefixes.
+//! The environment and a shared `.env` also hold the variables of other programs, and those of scripts and applications
+//! that use kvstore. There, a name is ours only if it resembles a setting, or is `KVSTORE_` with a word of a setting
+//! whose absence would be dangerous.
 
 use std::ffi::OsString;
 
@@ -15,37 +16,125 @@ const PREFIXES: [&str; 3] = ["KVSTORE_", "CLUSTER_", "NET_"];
 const TOOL_VARIABLES: [&str; 5] =
     ["KVSTORE_BIN", "KVSTORE_FENCE", "KVSTORE_PROFILE", "KVSTORE_RELEASED", "KVSTORE_TARGET"];
 const TEST_PREFIX: &str = "KVSTORE_TEST_";
+/// Names that resemble a setting, but that other programs and the applications of kvstore commonly have.
+const COMMON_NAMES: [&str; 17] = [
+    "CCACHE_SIZE",
+    "CLUSTER_DIR",
+    "CLUSTER_PORT",
+    "CLUSTER_URL",
+    "CORS_ORIGIN",
+    "DISK_LIMIT",
+    "KVSTORE_PORT",
+    "KVSTORE_URI",
+    "KVSTORE_URLS",
+    "MTLS_CA_FILE",
+    "MTLS_CERT_FILE",
+    "MTLS_KEY_FILE",
+    "MTLS_MODE",
+    "NEST_PORT",
+    "NEXT_PORT",
+    "NET_URL",
+    "TRUST_PROXIES",
+];
+/// After `KVSTORE_`, these words show a guess at a setting without which a node would be open, alone, or elsewhere than
+/// its data.
+const SAFETY_WORDS: [&str; 15] = [
+    "AUTH",
+    "CERT",
+    "CONSISTENCY",
+    "DATA",
+    "DATADIR",
+    "DIRECTORY",
+    "MEMBERS",
+    "PASSWORD",
+    "PEERS",
+    "QUORUM",
+    "REPLICATION",
+    "SECRET",
+    "SSL",
+    "TLS",
+    "TOKEN",
+];
+/// A safety word may have one typo for this many characters.
+const CHARS_PER_TYPO_IN_WORD: usize = 5;
 /// A typo is one edit, or one for this many characters of a long name. More edits would turn `SSL_CERT_FILE` into
 /// `TLS_CERT_FILE`, and `NET_HOST` into `NET_PORT`.
 const CHARS_PER_TYPO: usize = 7;
 /// A name that is refused anyway gets a suggestion from further away.
 const CHARS_PER_SUGGESTED_EDIT: usize = 4;
 
-/// Refuses the first of the environment's `variables` that is misspelt.
+/// Refuses the first of the environment's `variables` that a node would refuse as misspelt.
 pub(in crate::cli) fn check_environment(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(), StartError> {
-    for (name, value) in variables {
-        let name = name.to_string_lossy();
-        if is_misspelt(&name, &value.to_string_lossy()) {
-            return Err(unknown_setting(&Source::Environment, &name));
-        }
-    }
-    Ok(())
+    Checked::AllSettings.check(variables)
 }
 
-/// True if a variable is meant for kvstore, but is no setting.
-pub(super) fn is_misspelt(name: &str, value: &str) -> bool {
-    if is_known(name) || is_service_link(name, value) {
-        return false;
+/// Which variables of the environment or of a file must be right.
+#[derive(Clone, Copy)]
+pub(in crate::cli) enum Checked<'a> {
+    /// Each one, as in a file that `-env-file` names.
+    Everything,
+    /// Those that are meant for kvstore.
+    AllSettings,
+    /// These settings and their misspellings. A command ignores all others.
+    Only(&'a [&'a str]),
+}
+
+impl Checked<'_> {
+    /// True if `name` is a setting that is applied.
+    pub(super) fn uses(self, name: &str) -> bool {
+        match self {
+            Checked::Everything | Checked::AllSettings => Setting::named(name).is_some(),
+            Checked::Only(settings) => settings.contains(&name),
+        }
     }
-    let name = name.to_ascii_uppercase();
-    name.starts_with("KVSTORE_") || with_other_prefix(&name).is_some() || nearest(&name, CHARS_PER_TYPO).is_some()
+
+    /// True if a variable is no setting, and is refused for that.
+    pub(super) fn refuses(self, name: &str, value: &str) -> bool {
+        let upper = name.to_ascii_uppercase();
+        match self {
+            _ if is_known(name) => false,
+            Checked::Everything => true,
+            _ if is_common(name, value) || is_service_link(name, value) => false,
+            Checked::AllSettings => resembled_setting(&upper).is_some() || has_safety_word(&upper),
+            Checked::Only(settings) => resembled_setting(&upper).is_some_and(|row| settings.contains(&row.env)),
+        }
+    }
+
+    /// Refuses the first of the environment's `variables` that is misspelt.
+    pub(super) fn check(self, variables: impl Iterator<Item = (OsString, OsString)>) -> Result<(), StartError> {
+        for (name, value) in variables {
+            let name = name.to_string_lossy();
+            if self.refuses(&name, &value.to_string_lossy()) {
+                return Err(unknown_setting(&Source::Environment, &name));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// True for a setting, and for a variable of our own tools.
-pub(super) fn is_known(name: &str) -> bool {
+fn is_known(name: &str) -> bool {
     Setting::named(name).is_some() || TOOL_VARIABLES.contains(&name) || name.starts_with(TEST_PREFIX)
+}
+
+fn is_common(name: &str, value: &str) -> bool {
+    // `CLUSTER_ZONE` commonly names one zone of a cloud. With a list of `member=zone`, it is a typo.
+    COMMON_NAMES.contains(&name) || name == "CLUSTER_ZONE" && !value.contains('=')
+}
+
+/// Returns the setting that `name` is with a typo, with another of our prefixes, or with a needless `KVSTORE_`.
+fn resembled_setting(name: &str) -> Option<&'static Setting> {
+    with_other_prefix(name)
+        .or_else(|| nearest(name, CHARS_PER_TYPO))
+        .or_else(|| nearest(name.strip_prefix("KVSTORE_")?, CHARS_PER_TYPO))
+}
+
+fn has_safety_word(name: &str) -> bool {
+    let is_safety_word =
+        |word| spelling::nearest(word, SAFETY_WORDS, |known| known.len() / CHARS_PER_TYPO_IN_WORD).is_some();
+    name.strip_prefix("KVSTORE_").is_some_and(|rest| rest.split('_').any(is_safety_word))
 }
 
 /// True for the variables with which Kubernetes describes each service of a pod's namespace, such as
@@ -93,9 +182,7 @@ fn without_prefix(name: &str) -> Option<&str> {
 /// Returns the setting that differs from `name` only in its prefix, as `KVSTORE_PEERS` does from `CLUSTER_PEERS`.
 fn with_other_prefix(name: &str) -> Option<&'static Setting> {
     let stem = without_prefix(name)?;
-    // `CLUSTER_URL` is common in other programs, and a node does not use `KVSTORE_URL`.
-    let mut candidates = SETTINGS.iter().filter(|row| row.env != "KVSTORE_URL");
-    candidates.find(|row| without_prefix(row.env) == Some(stem))
+    SETTINGS.iter().find(|row| without_prefix(row.env) == Some(stem))
 }
 
 #[cfg(test)]
@@ -107,8 +194,12 @@ mod tests {
     /// Returns the results for a variable in the environment, in a shared `.env`, and in a file of `-env-file`.
     fn check_everywhere(name: &str, value: &str) -> [Result<(), StartError>; 3] {
         let line = format!("{name}={value}");
-        let in_file = |is_named| apply_bytes(".env", line.as_bytes(), is_named, &mut Settings::defaults());
-        [check_environment([(name.into(), value.into())].into_iter()), in_file(false), in_file(true)]
+        let in_file = |checked| apply_bytes(".env", line.as_bytes(), checked, &mut Settings::defaults());
+        [
+            check_environment([(name.into(), value.into())].into_iter()),
+            in_file(Checked::AllSettings),
+            in_file(Checked::Everything),
+        ]
     }
 
     /// Returns `name` in lower case, with a suffix, with a prefix, and with one typo at each position in turn.
@@ -123,7 +214,7 @@ mod tests {
             }
             all.push(String::from_utf8(letters).unwrap());
         }
-        all.retain(|misspelt| Setting::named(misspelt).is_none());
+        all.retain(|misspelt| Setting::named(misspelt).is_none() && !is_common(misspelt, "1"));
         all
     }
 
@@ -149,10 +240,15 @@ mod tests {
         for (name, hint) in [
             ("CLUSTER_PEERS", "KVSTORE_PEERS?"),
             ("NET_PEERS", "KVSTORE_PEERS?"),
-            ("KVSTORE_PORT", "NET_PORT?"),
+            ("KVSTORE_LISTEN", "NET_LISTEN?"),
             ("KVSTORE_TOKEN", "CLIENT_TOKEN?"),
             ("KVSTORE_WRITE_QUORUM", "CLUSTER_WRITE_QUORUM?"),
-            ("KVSTORE_ANYTHING_ELSE", "all settings"),
+            ("KVSTORE_SECRET", "CLUSTER_SECRET?"),
+            ("KVSTORE_HISTORY", "HISTORY?"),
+            ("KVSTORE_AUTH_TOKN", "all settings"),
+            ("KVSTORE_DATA_DIR", "all settings"),
+            ("KVSTORE_USE_TLS", "all settings"),
+            ("KVSTORE_PASSWORD", "all settings"),
         ] {
             for result in check_everywhere(name, "8082") {
                 assert!(result.expect_err(name).hint.ends_with(hint), "{name}");
@@ -166,11 +262,20 @@ mod tests {
             CLUSTER_MODE CLUSTER_URL NET_GATEWAY NET_HOST SSL_CERT_FILE SSL_KEY_FILE SSL_MODE TLS_CRL_FILE \
             KVSTORE_SERVICE_HOST KVSTORE_SERVICE_PORT KVSTORE_SERVICE_PORT_HTTP KVSTORE_PORT KVSTORE_PORT_8081_TCP \
             KVSTORE_PORT_8081_TCP_ADDR KVSTORE_PORT_8081_TCP_PORT KVSTORE_PORT_8081_TCP_PROTO KVSTORE_PEERS_PORT \
-            KVSTORE_PEERS_SERVICE_HOST";
-        for name in others.split_whitespace() {
+            KVSTORE_PEERS_SERVICE_HOST CLUSTER_ZONE KVSTORE_VERSION KVSTORE_IMAGE KVSTORE_IMAGE_TAG KVSTORE_HOST \
+            KVSTORE_HOME KVSTORE_TIMEOUT KVSTORE_PREFIX KVSTORE_ENABLED KVSTORE_NAMESPACE KVSTORE_BACKUP_DIR";
+        for name in others.split_whitespace().chain(COMMON_NAMES) {
             let allowed = check_everywhere(name, "tcp://10.0.0.1:8081").map(|result| result.is_ok());
             assert_eq!(allowed, [true, true, false], "{name}");
         }
+    }
+
+    #[test]
+    fn a_common_name_needs_its_entry_and_a_list_of_zones_is_ours() {
+        for name in COMMON_NAMES {
+            assert!(resembled_setting(name).is_some() && !Checked::AllSettings.refuses(name, "8081"), "{name}");
+        }
+        assert!(Checked::AllSettings.refuses("CLUSTER_ZONE", "a:1=east,b:1=west"));
     }
 
     #[test]
@@ -182,6 +287,6 @@ mod tests {
 
     #[test]
     fn a_huge_name_is_not_compared_with_every_setting() {
-        assert!(!is_misspelt(&"A".repeat(1 << 20), ""));
+        assert!(!Checked::AllSettings.refuses(&"A".repeat(1 << 20), ""));
     }
 }

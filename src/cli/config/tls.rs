@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Once;
 
-use super::load::env_var;
+use super::load::{env_var, load_only};
 use super::{local_node, tokens};
 use crate::base::limits::CERTIFICATE_EXPIRY_WARNING;
 use crate::base::text;
@@ -70,15 +70,16 @@ pub(in crate::cli) fn install_trust<'a>(nodes: impl IntoIterator<Item = &'a Stri
     if secure.is_empty() {
         return Ok(());
     }
-    let settings = local_node::settings()?;
+    let settings = load_only(&["TLS_CA_FILE", "TLS_CERT_FILE"])?;
     let configured = settings.tls.authorities.as_deref().map(read_authorities).transpose();
     // Commands reserve exit code 1 for a negative result.
     let configured = configured.map_err(|error| StartError { exit: 2, ..error })?;
-    let local_address = local_node::address(&settings);
-    let trust = match &settings.tls.certificate {
+    // If the settings describe no valid node, the command was given its nodes in another way.
+    let local_address = local_node::settings().ok().map(|local| local_node::address(&local));
+    let trust = match settings.tls.certificate.as_ref().zip(local_address) {
         // The local node is contacted by its IP address, which its certificate rarely lists. Public authorities are not
         // trusted in this case, because they issue certificates to anyone.
-        Some(path) if secure == [&local_address] => {
+        Some((path, local_address)) if secure == [&local_address] => {
             Trust::new(configured).with_own_node(split_scheme(&local_address).1, read_chain(path).ok())
         }
         _ if configured.is_some() => Trust::new(configured),

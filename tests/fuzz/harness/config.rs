@@ -4,6 +4,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 use super::{Case, scratch};
+use crate::cli::config::names::Checked;
 use crate::cli::config::settings::SETTINGS;
 use crate::cli::config::{Settings, load, prefix_rules, secrets, tokens};
 
@@ -39,9 +40,9 @@ fn setting_seeds() -> Vec<Vec<u8>> {
 
 /// A file that `-env-file` accepts must mean the same when it is found as `.env`.
 fn settings(input: &[u8]) {
-    let [named, found] = [true, false].map(|is_named| {
+    let [named, found] = [Checked::Everything, Checked::AllSettings].map(|checked| {
         let mut settings = Settings::defaults();
-        load::apply_bytes(".env", input, is_named, &mut settings).map(|()| settings)
+        load::apply_bytes(".env", input, checked, &mut settings).map(|()| settings)
     });
     if named.is_ok() {
         assert_eq!(named, found);
