@@ -60,33 +60,41 @@ impl From<BadPercent> for BadQuery<'_> {
     }
 }
 
-/// The value of each parameter in `names`, in their order; empty when it has no `=`. There may be no others.
+/// The value of each parameter in `names`, in their order; empty when it has no `=`. Any other is refused,
+/// unless `is_ignored` holds for its name.
 #[inline(always)] // Makes the names constants.
 pub(crate) fn take<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
+    is_ignored: impl Fn(&[u8]) -> bool,
 ) -> Result<Values<'a, N>, BadQuery<'a>> {
-    take_of(pairs(query), names)
+    take_of(pairs(query), names, is_ignored)
 }
 
 /// As [`take`], but the first of `names` may come many times: its values are returned apart.
 pub(crate) fn take_many<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
+    is_ignored: impl Fn(&[u8]) -> bool,
 ) -> Result<(Many<'a>, Values<'a, N>), BadQuery<'a>> {
     let (many, others): (Vec<_>, Vec<_>) = pairs(query).partition(|(name, _)| index_of(name, names) == Some(0));
     let many: Result<_, _> = many.into_iter().map(|(_, value)| decode(value)).collect();
-    Ok((many?, take_of(others.into_iter(), names)?))
+    Ok((many?, take_of(others.into_iter(), names, is_ignored)?))
 }
 
 #[inline(always)]
 fn take_of<'a, const N: usize>(
     pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     names: &[&'static str; N],
+    is_ignored: impl Fn(&[u8]) -> bool,
 ) -> Result<Values<'a, N>, BadQuery<'a>> {
     let mut values = [const { None }; N];
     for (name, value) in pairs {
-        let index = index_of(name, names).ok_or(BadQuery::Unknown(name))?;
+        let index = match index_of(name, names) {
+            Some(index) => index,
+            None if is_ignored(name) => continue,
+            None => return Err(BadQuery::Unknown(name)),
+        };
         match (&mut values[index], decode(value)?) {
             (Some(_), _) => return Err(BadQuery::Repeated(names[index])),
             (empty, value) => *empty = Some(value),
@@ -214,7 +222,7 @@ mod tests {
     #[test]
     fn all_are_taken_at_once_unless_one_is_unknown_or_comes_twice() {
         let take = |query: &'static str| {
-            let taken = take(Some(query.as_bytes()), &["key", "r"]);
+            let taken = take(Some(query.as_bytes()), &["key", "r"], |_| false);
             taken.map(|values| values.map(|value| value.map(Cow::into_owned)))
         };
         let a = Some(b"a".to_vec());
@@ -232,7 +240,7 @@ mod tests {
         ] {
             assert_eq!(take(query), want, "{query}");
         }
-        assert_eq!(super::take(None, &["key"]), Ok([None]));
+        assert_eq!(super::take(None, &["key"], |_| false), Ok([None]));
     }
 
     #[test]

@@ -116,7 +116,11 @@ fn no_operation_ignores_a_parameter_a_field_or_one_of_our_headers() {
             let line = format!("{} {}", method.to_uppercase(), path.replace("{key}", "1"));
             let operation = Operation { node, spec, line, description };
             let body = operation.body().map_or_else(String::new, |body| body.to_string());
-            operation.expect_refusal(["odd=1", "", &body], "unknown parameter odd");
+            if ["/", "/health", "/ready"].contains(&path.as_str()) {
+                assert_eq!(node.request(&format!("{}?odd=1", operation.line), "", "").status, 200);
+            } else {
+                operation.expect_refusal(["odd=1", "", &body], "unknown parameter odd");
+            }
             operation.check_fields();
             for name in spec.own_headers() {
                 operation.check_header(name, &body);

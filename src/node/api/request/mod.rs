@@ -10,7 +10,7 @@ use std::str::FromStr;
 use self::bad_body::BodyError;
 use self::etags::TagLists;
 use self::op::{DataOp, NodeOp, Op, PrefixDeleteRequest};
-use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
+use self::routes::{ALLOW_ANY, BYTES_PATH, MGET_PATH, ROUTES, Route, Target, required_right};
 use self::write_options::{KEEP_IN_BATCH, WriteOptions};
 use super::auth::access_policy;
 use super::auth::access_policy::AccessPolicy;
@@ -272,7 +272,11 @@ fn check_access<'p>(
             Err(bad) => return Err(bad.into()),
         }
     }
-    query::check(request.query)?;
+    if let Err(bad) = query::check(request.query)
+        && !route.is_some_and(Route::ignores_query)
+    {
+        return Err(bad.into());
+    }
     match route {
         Some(_) => Ok(route),
         None => Err(ApiError::UnknownPath),
@@ -294,7 +298,6 @@ fn decode_head<'a>(
         return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
     };
     if route.target == Target::Root && matches!(request.method, Method::Get | Method::Head) {
-        let [] = parameters(request, &[])?;
         let tokens = &policy.tokens;
         let endpoints = tokens.authorize(request.authorization, Right::Read).is_ok();
         return Ok(DecodedHead::Complete(Op::Node(NodeOp::Root { endpoints })));
@@ -309,7 +312,19 @@ fn parameters<'a, const N: usize>(
     request: &Request<'a>,
     known: &'static [&'static str; N],
 ) -> Result<query::Values<'a, N>, ApiError> {
-    query::take(request.query, known).map_err(|bad| bad_query(bad, known))
+    query::take(request.query, known, |name| is_cache_buster(request, name)).map_err(|bad| bad_query(bad, known))
+}
+
+/// True for the parameter `_` of a read, which libraries such as jQuery add to get past caches.
+#[inline(always)]
+fn is_cache_buster(request: &Request<'_>, name: &[u8]) -> bool {
+    name == b"_" && is_read(request.method, request.path)
+}
+
+/// True if the method and the path show that a request changes nothing.
+#[inline(always)]
+fn is_read(method: Method, path: &[u8]) -> bool {
+    matches!(method, Method::Get | Method::Head | Method::Options | Method::Propfind) || path == MGET_PATH
 }
 
 fn bad_query(bad: BadQuery<'_>, known: &'static [&'static str]) -> ApiError {
@@ -399,8 +414,8 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
             return Ok(DecodedHead::TerraformState(Box::new(head)));
         }
         (Target::Peer, Method::Get) => Op::Node(NodeOp::Peer),
-        (Target::Health, Method::Get | Method::Head) => without_parameters(NodeOp::Health)?,
-        (Target::Ready, Method::Get | Method::Head) => without_parameters(NodeOp::Ready)?,
+        (Target::Health, Method::Get | Method::Head) => Op::Node(NodeOp::Health),
+        (Target::Ready, Method::Get | Method::Head) => Op::Node(NodeOp::Ready),
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::BackupDownload, Method::Post) => backup_query::report(request)?,

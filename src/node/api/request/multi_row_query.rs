@@ -116,7 +116,7 @@ pub(super) fn mget_body(
 
 /// Decodes `GET /mget`.
 pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
-    let taken = query::take_many(request.query, &MGET_PARAMS);
+    let taken = query::take_many(request.query, &MGET_PARAMS, |name| super::is_cache_buster(request, name));
     let (keys, [_, format, consistency, replicas, at]) = taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
     let keys = keys.into_iter().map(|key| validate_key(key, NO_KEY));
     let keys = KeyList::new(keys.collect::<Result<_, _>>()?);

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 
 use super::op::Op;
-use super::routes::{MGET_PATH, Route, Target};
-use super::{decode_allowed, route_of};
+use super::routes::{Route, Target};
+use super::{decode_allowed, is_read, route_of};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::http::query;
 use crate::http::server::refused::RefusedHead;
-use crate::http::server::request::{Method, Request};
+use crate::http::server::request::Request;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::auth::tokens::{Right, Tokens};
 
@@ -40,13 +40,12 @@ impl<'t> Refused<'t> {
         let has_prefix = |route: &Route| matches!(route.target, Target::Delete | Target::Scan | Target::Watch);
         let prefix = parameter("prefix").filter(|_| route.is_some_and(has_prefix));
         let if_valid = |key: Cow<'_, [u8]>| (1..=KEY_BYTES_MAX).contains(&key.len()).then(|| key.into_owned());
-        let is_read = matches!(head.method, Some(Method::Get | Method::Head | Method::Options | Method::Propfind));
         Refused {
             name: identified.ok().and(grant).map_or("", |grant| &grant.name),
             route: route.map_or(&[], |route| route.path),
             key: key.and_then(if_valid),
             prefix: prefix.and_then(if_valid),
-            writes: !is_read && head.path != MGET_PATH,
+            writes: !head.method.is_some_and(|method| is_read(method, head.path)),
         }
     }
 }

@@ -186,6 +186,11 @@ impl Route {
         self.path == path || is_prefix && path.starts_with(self.path)
     }
 
+    /// True for the routes that monitors and shared links reach, both of which add parameters of their own.
+    pub(super) fn ignores_query(&self) -> bool {
+        matches!(self.target, Target::Health | Target::Ready | Target::Root | Target::Page)
+    }
+
     /// Returns those of kvstore's own header fields that this route accepts for `method`.
     pub(super) fn own_headers(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {

@@ -94,8 +94,31 @@ fn parameters_without_effect_are_refused() {
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
     assert_eq!(get("/get?Key=a"), "400 unknown parameter Key (did you mean key?); known here: key, consistency, r, at");
-    assert_eq!(get("/health?x=1"), "400 unknown parameter x; known here: none");
+    assert_eq!(get("/cluster?x=1"), "400 unknown parameter x; known here: none");
     assert!(get("/put?key=a").starts_with("405 "));
+}
+
+#[test]
+fn probes_and_pages_ignore_their_query() {
+    for path in ["/health", "/ready", "/", "/ui"] {
+        for query in ["_=1", "utm_source=chat&utm_source=mail", "sale=50%"] {
+            assert_eq!(get(&format!("{path}?{query}")), get(path), "{path}?{query}");
+        }
+    }
+}
+
+#[test]
+fn only_reads_ignore_the_parameter_against_caches() {
+    for target in
+        ["/get?key=a&", "/kv/a?", "/mget?key=a&", "/scan?", "/watch?", "/history?key=a&", "/metrics?", "/cluster?"]
+    {
+        assert_eq!(get(&format!("{target}_=1&_=2")), get(target), "{target}");
+        assert!(get(&format!("{target}_x=1")).starts_with("400 unknown parameter _x"), "{target}");
+    }
+    for line in ["PUT /kv/a?", "POST /delete?key=a&", "POST /incr?key=a&", "POST /compact?"] {
+        let answer = decode_to_text(&format!("{line}_=1 HTTP/1.1\nHost: localhost\nContent-Length: 0\n\n"));
+        assert!(answer.starts_with("400 unknown parameter _"), "{line}: {answer}");
+    }
 }
 
 #[test]
