@@ -122,6 +122,9 @@ pub(crate) const CLIENT_TOKEN_BYTES_MIN: usize = 16;
 pub(crate) const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
 /// The interval at which token and certificate files are polled. A change takes effect at the second poll that sees it.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a token file may be missing before its tokens are refused. Also how long a file of tokens or secrets may
+/// keep changing before it is taken as it is.
+pub(crate) const ACCESS_FILE_GRACE: Duration = Duration::from_secs(10);
 /// How long a node must run without a setting or a prefix rule before it discards the data that this has protected.
 pub(crate) const RETAINED_SETTINGS_TIME: Duration = Duration::from_secs(24 * 3600);
 /// How long before a certificate expires the node starts to warn about it.

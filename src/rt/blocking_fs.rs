@@ -26,22 +26,32 @@ pub(crate) fn read_within(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<
     read_if(path, bytes_max, |_| Ok(()))
 }
 
-/// Reads a small file with a secret. Only its owner may change it. Its group may read it, because Debian, systemd and
-/// Kubernetes provide secrets that way.
+/// Reads a small file with a secret. Fails with `PermissionDenied` unless [`is_key_mode`] holds.
 pub(crate) fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    read_without(path, 0o026)
-}
-
-/// Like [`read_small`], but fails with `PermissionDenied` if the file's mode has any of the bits in `permissions`.
-pub(crate) fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
     read_if(path, SMALL_FILE_BYTES_MAX, |file| {
         let mode = file.mode() & 0o777;
-        if mode & permissions == 0 {
+        if is_key_mode(mode) {
             return Ok(());
         }
         let why = format!("with mode {mode:03o} others may read or change it");
         Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
     })
+}
+
+/// True if a file with this mode may hold a secret. Only its owner may change it. Its group may read it, because
+/// Debian, systemd and Kubernetes provide secrets that way.
+pub(crate) fn is_key_mode(mode: u32) -> bool {
+    mode & 0o026 == 0
+}
+
+/// Like [`read_small`], and also returns the file's mode.
+pub(crate) fn read_with_mode(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
+    let mut mode = 0;
+    let bytes = read_if(path, SMALL_FILE_BYTES_MAX, |file| {
+        mode = file.mode();
+        Ok(())
+    })?;
+    Ok(bytes.map(|bytes| (bytes, mode)))
 }
 
 /// Validates the metadata and reads the content through one descriptor, because the path could name a different file on

@@ -37,4 +37,4 @@ mod start;
 mod stop;
 mod syncs;
 mod tls;
-mod tokens;
+pub(crate) mod tokens;

@@ -70,7 +70,8 @@ fn each_request_of_a_connection_is_authenticated_separately() {
 fn wait_for_reloads(node: &Node, count: usize) {
     wait_until("reloaded", || {
         let printed = node.printed();
-        let reloads = printed.matches("tokens were read again").count() + printed.matches("WARN the tokens").count();
+        let reloads =
+            printed.matches("tokens were read again").count() + printed.matches("WARN CLIENT_TOKEN_FILE").count();
         (reloads >= count).then_some(()).ok_or(printed)
     });
 }
@@ -105,24 +106,61 @@ fn status(node: &Node, line: &str, token: &str) -> u16 {
     node.request(line, &format!("Authorization: Bearer {token}"), "").status
 }
 
+/// Waits until the `access_warnings` of `/health` are these, each as its setting and reason.
+pub(crate) fn wait_for_access_warnings(node: &Node, expected: &[&str]) {
+    wait_until("warned", || {
+        let health = node.request("GET /health", "", "").text();
+        let json: serde_json::Value = serde_json::from_str(&health).expect("JSON");
+        let warnings = json["access_warnings"].as_array().into_iter().flatten();
+        let found = warnings.map(|warning| format!("{} {}", warning["setting"], warning["reason"]).replace('"', ""));
+        found.eq(expected.iter().copied()).then_some(()).ok_or(health)
+    });
+}
+
 #[test]
-fn a_file_that_cannot_be_read_changes_nothing_and_empty_files_let_nobody_in() {
+fn a_file_with_a_wrong_mode_revokes_but_adds_nothing() {
     let dir = scratch();
-    let [tokens, admins] = ["tokens", "admins"].map(|name| dir.path().join(name));
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
+    let added = "a-token-that-anybody-could-read";
+    write(&dir.path().join("new"), &format!("{NEW}\n{added}\n"), 0o644);
+    std::fs::rename(dir.path().join("new"), dir.path().join("tokens")).expect("it is ours");
+    wait_for_access_warnings(&node, &["CLIENT_TOKEN_FILE wrong_mode"]);
+    assert_eq!([OLD, NEW, added].map(|token| status(&node, "PUT /kv/a", token)), [401, 200, 401]);
+    let health = node.request("GET /health", "", "");
+    assert!(health.status == 200 && health.text().contains(r#""status":"access_warning""#), "{}", health.text());
+    std::fs::set_permissions(dir.path().join("tokens"), Permissions::from_mode(0o600)).expect("it is ours");
+    wait_for_access_warnings(&node, &[]);
+    assert_eq!([OLD, NEW, added].map(|token| status(&node, "PUT /kv/a", token)), [401, 200, 200]);
+}
+
+#[test]
+#[ignore = "long run"]
+fn missing_and_empty_files_let_nobody_in_and_other_errors_change_nothing() {
+    let dir = scratch();
+    let [tokens, readers, admins] = ["tokens", "readers", "admins"].map(|name| dir.path().join(name));
     replace(&tokens, OLD);
+    replace(&readers, READER);
     replace(&admins, NEW);
-    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("ADMIN_TOKEN_FILE", "admins")];
+    let settings =
+        [("CLIENT_TOKEN_FILE", "tokens"), ("CLIENT_READ_TOKEN_FILE", "readers"), ("ADMIN_TOKEN_FILE", "admins")];
     let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
-    std::fs::remove_file(&tokens).expect("it is ours");
-    wait_for_reloads(&node, 1);
+    let statuses = || [OLD, READER, NEW].map(|token| status(&node, "GET /scan", token));
     replace(&admins, "");
-    wait_for_reloads(&node, 2);
-    assert_eq!([OLD, NEW].map(|token| status(&node, "GET /scan", token)), [200, 401]);
+    wait_for_access_warnings(&node, &["ADMIN_TOKEN_FILE empty"]);
     assert_eq!(status(&node, "GET /config", OLD), 403);
-    replace(&tokens, "# nobody\n");
-    wait_for_reloads(&node, 3);
-    assert_eq!(status(&node, "GET /scan", OLD), 401);
+    std::fs::remove_file(&readers).expect("it is ours");
+    std::fs::create_dir(&readers).expect("scratch is writable");
+    std::fs::remove_file(&tokens).expect("it is ours");
+    wait_until("refused", || (statuses() == [401, 200, 401]).then_some(()).ok_or_else(|| node.printed()));
+    let all = ["CLIENT_TOKEN_FILE missing", "CLIENT_READ_TOKEN_FILE unreadable", "ADMIN_TOKEN_FILE empty"];
+    wait_for_access_warnings(&node, &all);
+    std::fs::remove_dir(&readers).expect("it is ours");
+    replace(&readers, "# nobody\n");
+    wait_for_access_warnings(&node, &[all[0], "CLIENT_READ_TOKEN_FILE empty", all[2]]);
+    assert_eq!(statuses(), [401; 3]);
     assert_eq!(node.request("GET /scan", "", "").status, 401);
+    replace(&tokens, OLD);
+    wait_until("accepted", || (statuses() == [200, 401, 401]).then_some(()).ok_or_else(|| node.printed()));
 }
 
 #[test]
@@ -265,6 +303,9 @@ fn tokens_mounted_from_a_kubernetes_secret_are_accepted_and_rotate() {
     assert!(node.has_printed("tokens were read again"));
     assert!(put("CLIENT_TOKEN_FILE", "token"));
     assert!(!put("CLIENT_TOKEN", OLD));
+    publish("..3", OLD, 0o644);
+    wait_for_access_warnings(&node, &["CLIENT_TOKEN_FILE wrong_mode"]);
+    assert!(!put("CLIENT_TOKEN", OLD) && !put("CLIENT_TOKEN", NEW));
 }
 
 #[test]

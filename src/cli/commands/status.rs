@@ -212,7 +212,7 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
     }
     if !ready
         && report.error.is_none()
-        && ["ok", "degraded"].contains(&report.status())
+        && ["ok", "degraded", "access_warning"].contains(&report.status())
         && report.health["peers"][0].is_object()
         && let Ok((200, answer)) = once::get(&server, "/cluster", authorization, REQUEST_TIMEOUT)
     {
@@ -391,6 +391,8 @@ impl NodeReport {
         problems.extend(self.health["upgrade_warning"].as_str().map(str::to_owned));
         problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
         problems.extend(self.health["overload_warning"].as_str().map(str::to_owned));
+        let access_warnings = self.health["access_warnings"].as_array().into_iter().flatten();
+        problems.extend(access_warnings.filter_map(|warning| warning["message"].as_str()).map(str::to_owned));
         let purge_warning = &self.health["purge_warning"];
         if purge_warning["needs_attention"] != false {
             problems.extend(purge_warning["message"].as_str().map(str::to_owned));

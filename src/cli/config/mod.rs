@@ -10,6 +10,7 @@ pub(super) mod env_file;
 pub(in crate::cli) mod exit_code;
 mod hostnames;
 pub(super) mod join;
+pub(super) mod listing;
 pub(super) mod load;
 pub(super) mod local_node;
 pub(super) mod memory;

@@ -16,11 +16,13 @@
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use super::Settings;
 use super::env_file::unquoted;
+use super::listing::Listing;
 use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
@@ -49,12 +51,23 @@ struct ListedToken {
     may_back_up: bool,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
+    /// The words of the line, without its comment.
+    line: String,
 }
 
 impl ListedToken {
     /// Returns a token without a name or limits.
     fn plain(token: &str, place: String) -> ListedToken {
-        ListedToken { forms: accepted_forms(token), scope: None, name: None, rate: None, may_back_up: false, place }
+        let line = token.to_owned();
+        ListedToken {
+            forms: accepted_forms(token),
+            scope: None,
+            name: None,
+            rate: None,
+            may_back_up: false,
+            place,
+            line,
+        }
     }
 
     /// True if another line with the same token would contradict this one.
@@ -63,57 +76,52 @@ impl ListedToken {
     }
 }
 
-/// The text of the three token files of a node as it was last read, in the order of [`Settings::token_sources`].
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(in crate::cli) struct TokenFiles([String; 3]);
-
-impl TokenFiles {
-    /// Reads the files, and returns the errors. A file that cannot be read keeps its text.
-    pub(in crate::cli) fn read(&mut self, settings: &Settings) -> Vec<StartError> {
-        let mut errors = Vec::new();
-        for (text, (name, source)) in self.0.iter_mut().zip(settings.token_sources()) {
-            match read_file(settings, source, name) {
-                Ok(new) => *text = new,
-                Err(error) => errors.push(error),
-            }
-        }
-        errors
+/// Loads the tokens of a node that starts, for which any error is fatal. Also returns the content of their files.
+pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, [Listing; 3]), StartError> {
+    let mut listings = <[Listing; 3]>::default();
+    for (listing, (name, source)) in listings.iter_mut().zip(settings.token_sources()) {
+        listing.text = read_file(settings, source, name)?;
     }
-
-    /// Returns the tokens that the node accepts, and adds to `errors` what is wrong with the others.
-    pub(in crate::cli) fn tokens(&self, settings: &Settings, errors: &mut Vec<StartError>) -> Tokens {
-        let write_right = if settings.admin_token.is_set() { Right::Write } else { Right::Maintain };
-        let rights = [write_right, Right::Read, Right::Admin];
-        let mut all = Vec::new();
-        for (at, (name, source)) in settings.token_sources().into_iter().enumerate() {
-            let listed = parse_tokens(source, name, &self.0[at], errors);
-            all.extend(listed.into_iter().map(|listed| (listed, rights[at])));
-        }
-        let mut tokens = if settings.token.is_set() { Tokens::required() } else { Tokens::default() };
-        let mut accepted = Vec::new();
-        for (listed, right) in &all {
-            if let Err(error) = check_limits(listed, *right, &all) {
-                errors.push(error);
-                continue;
-            }
-            for form in &listed.forms {
-                tokens.add(form, *right, listed.scope.clone());
-            }
-            accepted.push(listed);
-        }
-        for listed in accepted {
-            describe_grants(&mut tokens, listed);
-        }
-        tokens
+    let tokens = accept(settings, &mut listings);
+    match listings.iter_mut().find_map(|listing| listing.error.take()) {
+        Some(error) => Err(error),
+        None => Ok((tokens, listings)),
     }
 }
 
-/// Loads the tokens of a node that starts, for which any error is fatal.
-pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, TokenFiles), StartError> {
-    let mut files = TokenFiles::default();
-    let mut errors = files.read(settings);
-    let tokens = files.tokens(settings, &mut errors);
-    errors.into_iter().next().map_or(Ok((tokens, files)), Err)
+/// Returns the tokens that the node accepts, and notes in each listing what was accepted and what is wrong. The
+/// listings are in the order of [`Settings::token_sources`].
+pub(in crate::cli) fn accept(settings: &Settings, listings: &mut [Listing; 3]) -> Tokens {
+    let write_right = if settings.admin_token.is_set() { Right::Write } else { Right::Maintain };
+    let rights = [write_right, Right::Read, Right::Admin];
+    let mut all = Vec::new();
+    for (at, (name, source)) in settings.token_sources().into_iter().enumerate() {
+        let mut errors = Vec::new();
+        let listed = parse_tokens(source, name, &listings[at].text, &mut errors);
+        all.extend(listed.into_iter().map(|listed| (listed, at)));
+        listings[at].error = errors.into_iter().next();
+    }
+    let mut tokens = if settings.token.is_set() { Tokens::required() } else { Tokens::default() };
+    let mut accepted = Vec::new();
+    for (listed, at) in &all {
+        if let Err(error) = check_limits(listed, rights[*at], all.iter().map(|(other, _)| other)) {
+            listings[*at].error.get_or_insert(error);
+        } else if listings[*at].admits(&listed.line) {
+            for form in &listed.forms {
+                tokens.add(form, rights[*at], listed.scope.clone());
+            }
+            accepted.push((listed, *at));
+        }
+    }
+    let mut lines = <[BTreeSet<String>; 3]>::default();
+    for (listed, at) in accepted {
+        describe_grants(&mut tokens, listed);
+        lines[at].insert(listed.line.clone());
+    }
+    for (listing, lines) in listings.iter_mut().zip(lines) {
+        listing.accepted = lines;
+    }
+    tokens
 }
 
 /// Gives all grants of a token the name, rate and right to back up of its line.
@@ -131,7 +139,11 @@ fn describe_grants(tokens: &mut Tokens, listed: &ListedToken) {
 
 /// Refuses limits that would not hold: those on the wrong kind of token, or on a token that is listed twice. Also
 /// refuses a name that would reveal a token in the logs. `all` includes `listed`.
-fn check_limits(listed: &ListedToken, right: Right, all: &[(ListedToken, Right)]) -> Result<(), StartError> {
+fn check_limits<'a>(
+    listed: &ListedToken,
+    right: Right,
+    all: impl Iterator<Item = &'a ListedToken>,
+) -> Result<(), StartError> {
     let bad = |why: &str, hint: &str| Err(StartError::new(format!("{} {why}", listed.place), hint));
     if listed.scope.is_some() && right == Right::Admin {
         let why = "has prefix=, but a token for a prefix cannot change the cluster";
@@ -141,7 +153,7 @@ fn check_limits(listed: &ListedToken, right: Right, all: &[(ListedToken, Right)]
         let why = "has the word backup, which is for a read token without prefixes";
         return bad(why, "write TOKEN backup in CLIENT_READ_TOKEN_FILE");
     }
-    for (other, _) in all {
+    for other in all {
         if listed.name.as_ref().is_some_and(|name| name.contains(&other.forms[0])) {
             return bad("has a name that contains a token", "choose another name: the logs show it");
         }
@@ -269,12 +281,12 @@ fn parse_line(line: &str, place: &str) -> Result<Option<ListedToken>, StartError
     const LINE_HINT: &str = "a line is TOKEN, or TOKEN name=billing rate=500 prefix=app1/ with any number of prefix=; \
         write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
     let bad = |why: &str, hint: &str| StartError::new(format!("{place} {why}"), hint);
-    let words = words_of(line).map_err(|why| bad(&why, LINE_HINT))?;
-    let Some((first, words)) = words.split_first() else {
+    let all_words = words_of(line).map_err(|why| bad(&why, LINE_HINT))?;
+    let Some((first, words)) = all_words.split_first() else {
         return Ok(None);
     };
     let token = token(first).map_err(|allowed| bad("is not a token", &format!("allowed: {allowed}")))?;
-    let mut listed = ListedToken::plain(&token, place.to_owned());
+    let mut listed = ListedToken { line: all_words.join(" "), ..ListedToken::plain(&token, place.to_owned()) };
     let mut names = Vec::new();
     let mut rates = Vec::new();
     let mut prefixes = Vec::new();
@@ -328,7 +340,7 @@ fn parse_rate(values: &[&str]) -> Result<Option<RateLimit>, &'static str> {
 }
 
 /// Returns the hint for a token file or TLS key with unacceptable permissions.
-pub(super) fn permissions_hint(path: &str) -> String {
+pub(in crate::cli) fn permissions_hint(path: &str) -> String {
     format!(
         "chmod 600 {path} and let the user that runs this own it, or 640 and that user's group; in Kubernetes, give the \
          secret's volume defaultMode: 0440 and the pod an fsGroup"
@@ -440,14 +452,34 @@ mod tests {
         }
     }
 
-    /// Returns the number of tokens that a node accepts with this `CLIENT_TOKEN_FILE`, and the errors.
-    fn accepted(text: &str) -> (usize, Vec<StartError>) {
-        let (_file, source) = file(text.as_bytes(), 0o600);
+    /// Returns the number of tokens that a node accepts if its `CLIENT_TOKEN_FILE` has this content.
+    fn count_accepted(listings: &mut [Listing; 3]) -> usize {
         let mut settings = Settings::defaults();
-        settings.token = source;
-        let mut files = TokenFiles::default();
-        let mut errors = files.read(&settings);
-        (files.tokens(&settings, &mut errors).metric_names().count(), errors)
+        settings.token.file = Some("tokens".to_owned());
+        accept(&settings, listings).metric_names().count()
+    }
+
+    /// Returns the number of tokens that a node accepts with this `CLIENT_TOKEN_FILE`, and the first error.
+    fn accepted(text: &str) -> (usize, Option<StartError>) {
+        let mut listings = <[Listing; 3]>::default();
+        listings[0].text = text::decode(text.as_bytes()).text;
+        (count_accepted(&mut listings), listings[0].error.take())
+    }
+
+    #[test]
+    fn an_exposed_file_revokes_but_neither_adds_nor_widens_nor_restores() {
+        let [kept, scoped, twice, new] = ["kept", "scoped", "twice", "new"].map(|name| format!("{GOOD}-{name}"));
+        let mut listings = <[Listing; 3]>::default();
+        listings[0].text = format!("{GOOD}\n{kept} name=a\n{scoped} prefix=a/\n{twice}\n{twice} prefix=a/");
+        assert_eq!(count_accepted(&mut listings), 3);
+        listings[0].is_exposed = true;
+        for first in [&*new, GOOD] {
+            listings[0].text = format!("{first}\n {kept}\tname=a # a comment\n{scoped}\n{twice}");
+            assert_eq!(count_accepted(&mut listings), 1);
+            assert_eq!(listings[0].accepted, [format!("{kept} name=a")].into());
+        }
+        listings[0].is_exposed = false;
+        assert_eq!(count_accepted(&mut listings), 4);
     }
 
     #[test]
@@ -455,7 +487,7 @@ mod tests {
         for line in
             ["####################", "#production-tokens", "# hush-hush-hush-hush", " #hush-hush-hush prefix=a/"]
         {
-            assert_eq!(accepted(&format!("{line}\n{GOOD} {line}\n")), (1, vec![]), "{line}");
+            assert_eq!(accepted(&format!("{line}\n{GOOD} {line}\n")), (1, None), "{line}");
         }
     }
 
@@ -475,12 +507,12 @@ mod tests {
             "'#hush-hush-hush-hush'",
             "--------------------",
         ] {
-            let (count, errors) = accepted(&format!("\u{feff}{GOOD}\r\n{line}\r\n"));
-            assert_eq!((count, errors.len()), (1, 1), "{line}");
-            assert!(errors[0].error.ends_with(":2 is not a token"), "{errors:?}");
-            assert!(!format!("{errors:?}").contains("hush"), "{errors:?}");
+            let (count, error) = accepted(&format!("\u{feff}{GOOD}\r\n{line}\r\n"));
+            assert_eq!(count, 1, "{line}");
+            assert!(!format!("{error:?}").contains("hush"), "{error:?}");
+            assert!(error.unwrap().error.ends_with(":2 is not a token"), "{line}");
         }
-        assert_eq!(accepted("the-token-of-a-prefix#1=\nc2VjcmV0IHRva2VuIQ==\np4ss:w0rd=of-a-generator"), (3, vec![]));
+        assert_eq!(accepted("the-token-of-a-prefix#1=\nc2VjcmV0IHRva2VuIQ==\np4ss:w0rd=of-a-generator"), (3, None));
     }
 
     #[test]
@@ -494,8 +526,8 @@ mod tests {
         let listed = parse_line(&line, "").unwrap().unwrap();
         assert_eq!(listed.name.as_deref(), Some("zürich-1"));
         assert_eq!(listed.scope.unwrap().prefixes, ["a/", "b/"]);
-        let (_, errors) = accepted(&format!("{GOOD} name={GOOD}"));
-        assert!(errors[0].error.ends_with(":1 has a name that contains a token"));
+        let (_, error) = accepted(&format!("{GOOD} name={GOOD}"));
+        assert!(error.unwrap().error.ends_with(":1 has a name that contains a token"));
     }
 
     #[test]

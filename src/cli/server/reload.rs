@@ -1,28 +1,26 @@
 //! Loads tokens, secrets, certificates and prefix rules at startup, and reloads them when their files change.
 //!
-//! Files are reloaded only after they have been unchanged for two consecutive polls, because a partly written token can
-//! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
-//! old credentials stay in use and every poll retries, because a certificate may become valid later. The four kinds
-//! of files are reloaded independently.
+//! Certificates and rules are reloaded only after their files have been unchanged for two consecutive polls, because a
+//! certificate and its key are not replaced at the same instant. If the files are unusable, the old content stays in
+//! use and every poll retries, because a certificate may become valid later.
 //!
-//! Tokens are the exception: whatever can be read takes effect, so that a bad line cannot keep a revoked token alive.
+//! Tokens and secrets have [their own rules](super::access_file), so that no mistake keeps a revoked one alive.
 
+use super::access::{SecretFile, TokenFiles};
+use super::access_file::Problem;
 use super::log::Log;
 use super::retained::Retained;
 use crate::base::limits::RELOAD_INTERVAL;
 use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
-use crate::cli::config::tokens::TokenFiles;
-use crate::cli::config::{prefix_rules, secrets, tls, tokens};
+use crate::cli::config::{prefix_rules, tls};
 use crate::node::Credentials;
-use crate::node::api::auth::tokens::Tokens;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::peer::config::ClusterSettings;
 use crate::rt::reload;
 use crate::rt::reload::{FileFingerprint, Latest};
 use crate::rt::threaded::wall_ms;
-use crate::wire::secrets::Secrets;
 
 /// The handles through which the cores read the current content of the files.
 #[derive(Clone)]
@@ -36,16 +34,13 @@ pub(in crate::cli) struct Reloader {
     settings: Settings,
     /// The name of this node in its cluster, or `None` for a standalone node.
     member: Option<String>,
-    tokens: FileGroup,
+    tokens: TokenFiles,
+    secrets: Option<SecretFile>,
     certificates: FileGroup,
     rules: FileGroup,
-    secrets: FileGroup,
     /// The prefix rules as they were last read, without the retained ones.
     loaded_rules: Option<PrefixRules>,
     latest: Reloaded,
-    latest_secrets: Option<Latest<Secrets>>,
-    /// The text from which the tokens in use were parsed.
-    token_files: TokenFiles,
     /// The last warning about the certificate's expiry, kept so that it is not repeated.
     expiry_warning: Option<String>,
 }
@@ -64,18 +59,16 @@ struct FileGroup {
 impl Reloader {
     /// Reads the files, and gives `cluster` the secrets of `CLUSTER_SECRET_FILE`.
     pub(super) fn new(settings: &Settings, mut cluster: Option<&mut ClusterSettings>) -> Result<Reloader, StartError> {
-        let secrets = FileGroup::new(&[&settings.cluster_secret_file]);
-        let latest_secrets = secrets::load(settings)?.map(Latest::new);
-        if let (Some(cluster), Some(latest)) = (&mut cluster, &latest_secrets) {
-            cluster.secrets = Some(latest.clone());
+        let secrets = SecretFile::load(settings)?;
+        if let (Some(cluster), Some(secrets)) = (&mut cluster, &secrets) {
+            cluster.secrets = Some(secrets.latest.clone());
         }
         let member = cluster.as_deref().map(ClusterSettings::own_name);
-        let Settings { token, read_token, admin_token, tls, .. } = settings;
-        let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
+        let tls = &settings.tls;
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
         let rules = FileGroup::new(&[&settings.prefix_rules_file]);
-        let (first_tokens, token_files) = tokens::load_for_node(settings)?;
-        let first = Credentials { tokens: first_tokens, tls: tls::load_for_node(tls, member)?, is_stale: false };
+        let (tokens, first_tokens) = TokenFiles::load(settings)?;
+        let first = Credentials { tls: tls::load_for_node(tls, member)?, ..Credentials::new(first_tokens) };
         let loaded_rules = prefix_rules::load(settings)?;
         Ok(Reloader {
             settings: settings.clone(),
@@ -84,10 +77,8 @@ impl Reloader {
             certificates: if first.tls.is_some() { certificates } else { FileGroup::new(&[]) },
             rules,
             secrets,
-            latest_secrets,
             latest: Reloaded { credentials: Latest::new(first), prefix_rules: loaded_rules.clone().map(Latest::new) },
             loaded_rules,
-            token_files,
             expiry_warning: None,
         })
     }
@@ -97,7 +88,8 @@ impl Reloader {
         self.publish_rules(&mut retained, log);
         let latest = self.latest.clone();
         let log = log.clone();
-        if !retained.is_empty() || self.groups().iter().any(|group| !group.paths.is_empty()) {
+        let has_access_files = !self.tokens.is_empty() || self.secrets.is_some();
+        if has_access_files || !retained.is_empty() || self.groups().iter().any(|group| !group.paths.is_empty()) {
             reload::start(RELOAD_INTERVAL, move || self.poll(&mut retained, &log)).map_err(|error| {
                 StartError::new(
                     format!("cannot start to watch tokens, certificates and rules: {error}"),
@@ -108,23 +100,40 @@ impl Reloader {
         Ok(latest)
     }
 
-    fn groups(&self) -> [&FileGroup; 4] {
-        [&self.tokens, &self.certificates, &self.rules, &self.secrets]
+    fn groups(&self) -> [&FileGroup; 2] {
+        [&self.certificates, &self.rules]
     }
 
-    /// Reads the token files if that is due, and replaces `tokens` if their text has changed. Returns the outcome,
-    /// unless it is the error of the last poll again.
-    fn poll_tokens(&mut self, tokens: &mut Tokens) -> Option<Result<(), String>> {
-        let mut files = self.token_files.clone();
-        let mut errors = self.tokens.read_if_due(|| files.read(&self.settings))?;
-        let listed = files.tokens(&self.settings, &mut errors);
-        // New tokens begin with a full allowance for their rates, so a mere retry must not replace them.
-        if files != self.token_files {
-            self.token_files = files;
-            *tokens = listed;
-            self.tokens.last_error = None;
+    /// Returns what is wrong with the token files, and with the file of secrets.
+    fn access_problems(&self) -> [Vec<Problem>; 2] {
+        [self.tokens.problems(), self.secrets.iter().filter_map(SecretFile::problem).collect()]
+    }
+
+    /// Reloads the tokens and the cluster secrets.
+    fn poll_access(&mut self, log: &Log) {
+        let before = self.access_problems();
+        let tokens = self.tokens.poll(&self.settings);
+        let changed = [tokens.is_some(), self.secrets.as_mut().is_some_and(SecretFile::poll)];
+        let problems = self.access_problems();
+        if !changed.contains(&true) && problems == before {
+            return;
         }
-        self.tokens.record(errors.into_iter().next().map_or(Ok(()), Err))
+        let mut next = self.latest.credentials.get();
+        next.tokens = tokens.unwrap_or(next.tokens);
+        next.access_warnings = problems.iter().flatten().map(|problem| problem.warning.clone()).collect();
+        // Publish before logging, so that the change is in effect by the time the log line appears.
+        self.latest.credentials.set(next);
+        for (at, what) in ["tokens", "cluster secrets"].into_iter().enumerate() {
+            if !changed[at] && problems[at] == before[at] {
+                continue;
+            }
+            if problems[at].is_empty() {
+                log.notice(&format!("{what} were read again"));
+            }
+            for problem in &problems[at] {
+                log.warn(&format!("{}: {}", problem.warning.message, problem.details));
+            }
+        }
     }
 
     /// Passes the loaded prefix rules to the cores, together with the retained ones.
@@ -148,30 +157,24 @@ impl Reloader {
 
     /// Reloads the files that have changed, and warns if the certificate expires soon.
     fn poll(&mut self, retained: &mut Retained, log: &Log) {
-        const UNCHANGED: &str = "stay as they were";
+        self.poll_access(log);
         let mut next = self.latest.credentials.get();
-        let tokens = self.poll_tokens(&mut next.tokens);
         let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
         let rules = rules.map(|read| read.map(|loaded| self.loaded_rules = loaded));
         if retained.expire(&self.settings) || rules == Some(Ok(())) {
             self.publish_rules(retained, log);
         }
-        let secrets = self.secrets.poll(|| secrets::load(&self.settings));
-        let outcomes = [
-            ("prefix rules", rules, UNCHANGED),
-            ("cluster secrets", secrets.map(|read| publish(read, self.latest_secrets.as_ref())), UNCHANGED),
-            ("tokens", tokens, "of bad lines are refused, and those of a file that cannot be read stay as they were"),
-            ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded)), UNCHANGED),
-        ];
+        let outcomes =
+            [("prefix rules", rules), ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded)))];
         next.is_stale = self.groups().iter().any(|group| group.last_error.is_some());
-        for (what, outcome, after_error) in outcomes {
+        for (what, outcome) in outcomes {
             let Some(outcome) = outcome else { continue };
             // Publish before logging, so that the change is in effect by the time the log line appears.
             self.latest.credentials.set(next.clone());
             match outcome {
                 Ok(()) => log.notice(&format!("{what} were read again")),
-                Err(why) => log.warn(&format!("the {what} {after_error}: {why}")),
+                Err(why) => log.warn(&format!("the {what} stay as they were: {why}")),
             }
         }
         let expiry_warning = next.tls.and_then(|tls| tls::expiry_warning(tls.expiry(), wall_ms() / 1000));
@@ -217,14 +220,6 @@ impl FileGroup {
         let previous_error = std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
         (previous_error.is_none() || previous_error != self.last_error).then_some(outcome)
     }
-}
-
-/// Passes the content of a file to the cores, if it could be read.
-fn publish<T: Clone>(read: Result<Option<T>, String>, latest: Option<&Latest<T>>) -> Result<(), String> {
-    if let (Some(new), Some(latest)) = (read?, latest) {
-        latest.set(new);
-    }
-    Ok(())
 }
 
 fn metadata_of(paths: &[String]) -> Vec<FileFingerprint> {

@@ -24,6 +24,7 @@ use super::messages::mesh::Reply;
 use super::messages::outcome::Outcome;
 use super::messages::status::{NodeStatus, StatusPurpose};
 use super::peer::link::state::PeerResponse;
+use super::shared::access_warning::AccessWarning;
 use super::shared::failure::Failure;
 use super::shared::settings_report::SettingsReport;
 use crate::base::member::NodeId;
@@ -53,6 +54,10 @@ impl Admin {
             settings,
             tokens_digest: [0; 32],
         }
+    }
+
+    pub(super) fn set_access_warnings(&mut self, warnings: Vec<AccessWarning>) {
+        self.node_status.access_warnings = warnings;
     }
 
     /// True if a request still needs the other cores.

@@ -12,6 +12,7 @@ use crate::node::messages::address::{AdminTicket, ReplyTo, RequestId};
 use crate::node::messages::mesh::CoreRequest;
 use crate::node::messages::status::{MembersStatus, NodeStatus, RestoreReport, StatusPurpose};
 use crate::node::shards::Shards;
+use crate::node::shared::access_warning::AccessWarning;
 use crate::node::shared::counters::Snapshot;
 use crate::node::shared::deadlines::pop_due;
 use crate::node::shared::failure::Failure;
@@ -53,6 +54,7 @@ pub(super) struct StatusCollector {
     deadlines: VecDeque<(Instant, u64)>,
     /// When the core started.
     started: Instant,
+    pub access_warnings: Vec<AccessWarning>,
 }
 
 /// A status that is ready, with its recipient.
@@ -60,7 +62,7 @@ pub(super) type Collected = (StatusRecipient, NodeStatus);
 
 impl StatusCollector {
     pub(super) fn new(started: Instant) -> StatusCollector {
-        StatusCollector { pending: Slab::new(), deadlines: VecDeque::new(), started }
+        StatusCollector { pending: Slab::new(), deadlines: VecDeque::new(), started, access_warnings: Vec::new() }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -143,6 +145,7 @@ impl StatusCollector {
             backend: rt.backend(),
             stopping: rt.stop().is_raised(),
             members,
+            access_warnings: self.access_warnings.clone(),
             usage: matches!(recipient.purpose(), None | Some(StatusPurpose::Metrics | StatusPurpose::Prometheus))
                 .then(|| rt.usage(&core.shards.data_dir)),
         };

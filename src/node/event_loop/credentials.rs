@@ -3,6 +3,7 @@
 use super::EventLoop;
 use crate::node::api::auth::tokens::Tokens;
 use crate::node::messages::mesh::SizeMessage;
+use crate::node::shared::access_warning::AccessWarning;
 use crate::node::shared::counters::Metric;
 use crate::rt::reload::Latest;
 use crate::rt::tls::Tls;
@@ -12,8 +13,17 @@ use crate::rt::tls::Tls;
 pub(crate) struct Credentials {
     pub tokens: Tokens,
     pub tls: Option<Tls>,
-    /// True if one of the files is unusable at present, so that its previous content is still in effect.
+    /// True if the certificates or the prefix rules are unusable at present, so that the previous ones are in effect.
     pub is_stale: bool,
+    /// What is wrong with the files of tokens and secrets.
+    pub access_warnings: Vec<AccessWarning>,
+}
+
+impl Credentials {
+    /// Returns credentials without TLS.
+    pub(crate) fn new(tokens: Tokens) -> Credentials {
+        Credentials { tokens, tls: None, is_stale: false, access_warnings: Vec::new() }
+    }
 }
 
 impl EventLoop<'_> {
@@ -43,14 +53,21 @@ impl EventLoop<'_> {
         };
         self.counters.tokens.set_tokens(new.tokens.metric_names());
         self.router.admin.tokens_digest = new.tokens.digest();
+        let revoked = self.clients.access_policy.tokens.revoked_in(&new.tokens);
         self.clients.access_policy.tokens = new.tokens;
+        if !revoked.is_empty() {
+            for token in self.clients.conns.keys().copied().collect::<Vec<_>>() {
+                self.serve_connection(token, |conn, _, _| conn.on_revocation(&revoked));
+            }
+        }
         // Open watches check their tokens when they are woken.
         self.router.core.outbox.writable.extend(self.clients.conns.keys());
         // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
             self.counters.set(Metric::CertificateExpiry, new.tls.as_ref().map_or(0, Tls::expiry));
-            self.counters.set(Metric::ReloadFailed, new.is_stale.into());
+            self.counters.set(Metric::ReloadFailed, (new.is_stale || !new.access_warnings.is_empty()).into());
         }
+        self.router.admin.set_access_warnings(new.access_warnings);
         if let Some(tls) = new.tls {
             self.net.renew(tls);
         }

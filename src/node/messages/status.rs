@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::purge::{PurgeReport, PurgeWarning, Reason};
 use crate::base::member::NodeId;
 use crate::data_dir::backup::label::Origin;
+use crate::node::shared::access_warning::AccessWarning;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::cpu_usage::cpu_fields;
 use crate::node::shared::counters::{Metric, Snapshot};
@@ -53,6 +54,7 @@ pub(crate) struct NodeStatus {
     pub backend: Option<Backend>,
     /// `None` on a standalone node.
     pub members: Option<MembersStatus>,
+    pub access_warnings: Vec<AccessWarning>,
     /// Collected only for the metrics and for the cluster status.
     pub usage: Option<Usage>,
 }
@@ -98,6 +100,7 @@ impl NodeStatus {
             "ok" if damaged && members.is_some_and(|members| members.replication_factor > 1) => "degraded",
             "ok" if damaged => "damaged",
             "ok" if low => "disk_low",
+            "ok" if !self.access_warnings.is_empty() => "access_warning",
             seen => seen,
         }
     }

@@ -1,5 +1,6 @@
 //! Types that all modules of the node use: counters, failures, the log, memory and tasks.
 
+pub(crate) mod access_warning;
 pub(super) mod cluster_view;
 pub(super) mod connection_limit;
 pub(super) mod counters;

@@ -1,6 +1,7 @@
 //! `CLUSTER_SECRET_FILE`.
 
 use super::*;
+use crate::node::tokens::wait_for_access_warnings;
 use crate::process::{command, output, scratch};
 use crate::three_nodes::{log, peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
 
@@ -8,18 +9,18 @@ const OLD: &str = "the old cluster secret";
 const NEW: &str = "the new cluster secret";
 
 #[test]
-fn a_file_works_beside_the_setting_and_a_malformed_one_changes_nothing() {
+fn a_file_works_beside_the_setting_and_a_bad_line_spares_the_others() {
     let scratch = scratch();
     let dir = scratch.path();
     let [first, second, unused] = ports();
     let flags = ["-cores", "1", "-peers", &peer_list(&[first, second])];
     let file = write_private(dir, "secrets", &format!("\u{feff}{OLD}\r\n{NEW}\r\n"));
     let node = start_member(dir, "a", first, &[("CLUSTER_SECRET_FILE", &file), ("CLIENT_TOKEN", WRITER)], &flags);
-    write_private(dir, "secrets", &format!("{NEW}\nhush"));
+    write_private(dir, "secrets", &format!("{OLD}\nhush"));
     wait_for_log(&node, "secrets:2 is shorter than 16 bytes");
     assert_eq!(json(&send(&node, "GET /metrics", ""))["reload_failed"], 1);
     let other = start_member(dir, "b", second, &[("CLUSTER_SECRET", OLD)], &flags);
-    wait_for_health(&node, 200, "ok");
+    wait_for_health(&node, 200, "access_warning");
     wait_for_health(&other, 200, "ok");
     for (setting, why) in [("", "secrets:2 is shorter"), (OLD, "are both set")] {
         let settings = [("CLUSTER_SECRET_FILE", &*file), ("CLUSTER_SECRET", setting)];
@@ -27,6 +28,39 @@ fn a_file_works_beside_the_setting_and_a_malformed_one_changes_nothing() {
         let text = refused.err();
         assert!(!refused.status.success() && text.contains(why) && !text.contains("hush"), "{text}");
     }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_node_keeps_the_secrets_of_a_missing_file_and_refuses_every_member_once_none_is_left() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let [first, second] = ports();
+    let flags = ["-cores", "1", "-peers", &peer_list(&[first, second])];
+    let file = write_private(dir, "secrets", OLD);
+    let node = start_member(dir, "a", first, &[("CLUSTER_SECRET_FILE", &file)], &flags);
+    let other = start_member(dir, "b", second, &[("CLUSTER_SECRET", OLD)], &flags);
+    let statuses = || [&node, &other].map(|node| send(node, "PUT /kv/k?w=2", "v").status);
+    wait_for_health(&node, 200, "ok");
+    wait_for_health(&other, 200, "ok");
+    fs::remove_file(&file).expect("it is ours");
+    wait_for_access_warnings(&node, &["CLUSTER_SECRET_FILE missing"]);
+    assert_eq!(statuses(), [200, 200]);
+
+    write_private(dir, "secrets", "revoked");
+    wait_for_access_warnings(&node, &["CLUSTER_SECRET_FILE empty"]);
+    assert!(!statuses().contains(&200));
+    wait_for_health(&other, 503, "mismatch");
+
+    assert!(other.stop().success());
+    let without_secret = start_member(dir, "b", second, &[], &flags);
+    wait_for_health(&without_secret, 503, "mismatch");
+    assert_ne!(send(&node, "PUT /kv/k?w=2", "v").status, 200);
+
+    assert!(without_secret.stop().success());
+    write_private(dir, "secrets", NEW);
+    let _other = start_member(dir, "b", second, &[("CLUSTER_SECRET", NEW)], &flags);
+    wait_for_health(&node, 200, "ok");
 }
 
 /// Gives the nodes these secrets, and waits until each has read its file for the `count`th time.

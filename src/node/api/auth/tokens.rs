@@ -93,9 +93,14 @@ pub(crate) struct Tokens {
     is_required: bool,
 }
 
+/// Identifies a token across reloads. If two tokens share one, revoking either also ends the other's long requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TokenId([u8; 4]);
+
 /// What the clients with one token may do.
 #[derive(Clone)]
 pub(crate) struct Grant {
+    pub id: TokenId,
     digest: CtOutput<Sha256>,
     right: Right,
     /// The keys to which the right is limited, or `None` for all keys.
@@ -109,6 +114,19 @@ pub(crate) struct Grant {
     pub index: usize,
 }
 
+impl Grant {
+    /// True if this grant is for the same token as `other`, and allows all that `other` does.
+    fn includes(&self, other: &Grant) -> bool {
+        let has_keys = match (&self.scope, &other.scope) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(mine), Some(theirs)) => theirs.prefixes.iter().all(|prefix| mine.check(prefix.as_bytes()).is_ok()),
+        };
+        let may_back_up = self.may_back_up || self.right >= Right::Write || !other.may_back_up;
+        self.digest == other.digest && self.right >= other.right && has_keys && may_back_up
+    }
+}
+
 impl Tokens {
     /// Returns a list that lets nobody in until a token is added.
     pub(crate) fn required() -> Tokens {
@@ -118,10 +136,11 @@ impl Tokens {
     /// Grants `right` to every client that presents `token`, for the keys in `scope` or else for all. A token that has
     /// a scope must be added only once.
     pub(crate) fn add(&mut self, token: &str, right: Right, scope: Option<Scope>) {
-        let digest = CtOutput::new(Sha256::digest(token));
+        let digest = Sha256::digest(token);
         self.is_required = true;
         self.grants.push(Grant {
-            digest,
+            id: TokenId(std::array::from_fn(|at| digest[at])),
+            digest: CtOutput::new(digest),
             right,
             scope,
             name: String::new(),
@@ -135,6 +154,12 @@ impl Tokens {
     pub(crate) fn grants_mut(&mut self, token: &str) -> impl Iterator<Item = &mut Grant> {
         let digest = CtOutput::new(Sha256::digest(token));
         self.grants.iter_mut().filter(move |grant| grant.digest == digest)
+    }
+
+    /// Returns the tokens that `new` does not list, or allows less.
+    pub(crate) fn revoked_in(&self, new: &Tokens) -> Vec<TokenId> {
+        let revoked = self.grants.iter().filter(|old| !new.grants.iter().any(|grant| grant.includes(old)));
+        revoked.map(|grant| grant.id).collect()
     }
 
     /// Returns the name under which the metrics show each token. They leave out one with neither a name nor a rate.
@@ -308,6 +333,27 @@ mod tests {
         tokens.add(ALL, Right::Read, None);
         let field = format!("Bearer {ALL}");
         assert_eq!(tokens.authorize(Some(field.as_bytes()), Right::Write), Ok(None));
+    }
+
+    #[test]
+    fn a_token_counts_as_revoked_if_it_loses_any_right() {
+        let only = |token, right, prefix: Option<&str>| {
+            let mut tokens = Tokens::default();
+            tokens.add(token, right, prefix.map(|prefix| Scope { prefixes: vec![prefix.to_owned()] }));
+            tokens
+        };
+        let old = only(ALL, Right::Write, Some("a/"));
+        for (token, right, prefix, count) in [
+            (ALL, Right::Write, Some("a/"), 0),
+            (ALL, Right::Write, Some("a"), 0),
+            (ALL, Right::Admin, None, 0),
+            (ALL, Right::Write, Some("a/b"), 1),
+            (ALL, Right::Read, None, 1),
+            (READ, Right::Admin, None, 1),
+        ] {
+            assert_eq!(old.revoked_in(&only(token, right, prefix)).len(), count, "{token} {right:?} {prefix:?}");
+        }
+        assert_eq!(only(ALL, Right::Write, None).revoked_in(&old).len(), 1);
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod rate;
 pub(super) mod read_hold;
 pub(super) mod ready_response;
 mod responder;
+mod revocation;
 pub(in crate::node) mod scan_queue;
 mod shedding;
 pub(in crate::node) mod slot;
@@ -370,6 +371,7 @@ impl Conn {
                         restrict_to_reserve(context, limit, &mut decoded);
                     }
                     if let Some(grant) = caller.grant {
+                        self.responder.tokens_in_use.add(grant.id, self.responder.pipeline.is_empty());
                         self.responder.shedding.set_token(grant);
                         context.charge(grant, &mut decoded);
                     }

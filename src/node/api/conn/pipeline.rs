@@ -280,6 +280,15 @@ impl Pipeline {
         })
     }
 
+    /// Returns true if a request will begin further reads or writes without checking its token again.
+    pub(super) fn has_unstarted_work(&self) -> bool {
+        self.slots.iter().any(|slot| match &slot.state {
+            State::Held(_) => true,
+            State::Running(running) => running.has_unstarted_work(),
+            State::Write(..) | State::Read(_) | State::ReadWithTagLists(_) | State::Admin(_) | State::Ready(_) => false,
+        })
+    }
+
     /// Returns true if a request for keys has started and will end by itself, so that a leaving node waits for it.
     pub(crate) fn delays_drain(&self) -> bool {
         self.slots.iter().any(|slot| match &slot.state {

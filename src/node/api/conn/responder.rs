@@ -13,6 +13,7 @@ use super::context::{ConnAction, Context};
 use super::output_hold::{HoldTimer, OutputHold};
 use super::pipeline::Pipeline;
 use super::read_hold::ReadHold;
+use super::revocation::TokensInUse;
 use super::shedding::Shedding;
 use super::slot::{Slot, State};
 use crate::base::limits::{
@@ -80,6 +81,7 @@ pub(crate) struct Responder {
     /// How long the request that is arriving has waited for memory.
     pub memory_wait_ms: u32,
     pub pipeline: Pipeline,
+    pub(super) tokens_in_use: TokensInUse,
     /// The response bytes that the socket has not accepted yet.
     output: SendBuffer,
     /// True if bytes have been sent since the connection's stage was last updated.
@@ -112,6 +114,7 @@ impl Responder {
             client: client.to_canonical(),
             memory_wait_ms: 0,
             pipeline: Pipeline::default(),
+            tokens_in_use: TokensInUse::default(),
             output: SendBuffer::default(),
             sent_some: false,
             has_download: false,

@@ -181,6 +181,17 @@ impl Running {
         }
     }
 
+    /// Returns true if the operation goes on to further keys without checking its token again. A watch does check it.
+    pub(in crate::node::api) fn has_unstarted_work(&self) -> bool {
+        match &self.operation {
+            Operation::Scan(_) | Operation::Past(_) | Operation::PrefixDeletion(_) | Operation::Backup(_) => true,
+            Operation::MultiGet(mget) => mget.has_unread(),
+            Operation::Transaction(_) | Operation::Terraform(_) | Operation::Shrinking(_) | Operation::Watch(_) => {
+                false
+            }
+        }
+    }
+
     /// Returns true once the first piece of a backup has been written.
     pub(in crate::node::api) fn is_download(&self) -> bool {
         matches!(&self.operation, Operation::Backup(backup) if backup.stream.is_some())

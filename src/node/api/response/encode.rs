@@ -392,6 +392,7 @@ impl Encoder {
             ("purge_warning", json!(node.purge_warning())),
             ("connection_warning", json!(node.sum.connection_limit.map(|limit| limit.warning()))),
             ("overload_warning", json!(node.overload_warning())),
+            ("access_warnings", json!(Some(&node.access_warnings).filter(|warnings| !warnings.is_empty()))),
         ] {
             if !value.is_null() {
                 body.extend(format!(",\"{name}\":{value}").bytes());

@@ -244,7 +244,7 @@ function* ofMember(member, cluster) {
   }
   if (member.history_grace_seconds) yield ["warn", `In ${span(member.history_grace_seconds)}, ${name} erases the history beyond a window that was removed or shortened: its log names the keys.`];
   if (member.history_shortfall_seconds) yield ["warn", `The history of ${name} lacks ${span(member.history_shortfall_seconds)} of its window: keep a fifth of its disk free.`];
-  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, code("node.log"), " says why."];
+  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its secrets or prefix rules: its `, code("node.log"), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so writes are slowed: more cores or a faster disk would help.`];
   if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
@@ -378,7 +378,7 @@ function who(member, at) {
 
 /** Renders a member's state. Its own status is omitted if it is `degraded` or `mismatch`, which mostly concern peers. */
 function how(member) {
-  const own = { clock_skew: "bad", disk_full: "bad", damaged: "bad", disk_low: "warn", joining: "note", stopping: "note" };
+  const own = { clock_skew: "bad", disk_full: "bad", damaged: "bad", disk_low: "warn", access_warning: "warn", joining: "note", stopping: "note" };
   const status = isDamaged(member) && !own[member.status] ? "damaged" : member.status;
   const age = hasTold(member) ? `figures from ${span(member.age_ms / 1000)} ago` : "has reported no figures";
   return [pill(member.state, { up: "good", suspect: "warn", unknown: "" }[member.state] ?? "bad"),

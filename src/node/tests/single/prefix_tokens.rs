@@ -18,7 +18,7 @@ fn credentials(prefixes: &[&str]) -> Credentials {
     tokens.add("all", Right::Write, None);
     let prefixes = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
     tokens.add("app", Right::Write, Some(Scope { prefixes }));
-    Credentials { tokens, tls: None, is_stale: false }
+    Credentials::new(tokens)
 }
 
 fn node_with(latest: &Latest<Credentials>) -> TestNode {
@@ -94,6 +94,35 @@ fn a_reload_that_removes_a_prefix_ends_its_idle_watches_and_spares_the_others() 
             assert!(received.contains(want), "{want}: {received}");
         }
         assert!(client.request(&by("app", &get("/kv/a/1"))).await.starts_with(REFUSED));
+    });
+}
+
+#[test]
+fn a_reload_ends_the_slow_scan_and_the_parked_write_of_a_revoked_token_and_of_no_other() {
+    let latest = Latest::new(credentials(&["a/"]));
+    let node = node_with(&latest);
+    let moment = Duration::from_secs(2);
+    node.client(async |client: &mut Client| {
+        let value = "v".repeat(256 << 10);
+        for key in 0..32 {
+            client.request(&by("all", &post(&format!("/kv/a/{key}"), &value))).await;
+        }
+        let [mut revoked, mut other, mut parked] = [(); 3].map(|()| Client::connect(&node.client, node.server(), 1));
+        for (scanner, token) in [(&mut revoked, "app"), (&mut other, "all")] {
+            scanner.send(by(token, &get("/scan?prefix=a/")).as_bytes()).await;
+            scanner.receive_more(1).await;
+        }
+        let requests = by("app", &get("/kv/a/parked?wait=5m")) + &by("app", &post("/kv/a/parked", "late"));
+        parked.send(requests.as_bytes()).await;
+        assert_eq!(parked.receive_for(moment).await, b"");
+        latest.set(credentials(&["b/"]));
+        // A core applies new tokens in its next iteration, and `/metrics` involves every core.
+        client.request(&by("all", &get("/metrics"))).await;
+        parked.receive_for(moment).await;
+        assert_eq!(client.request(&by("all", &get("/kv/a/parked"))).await, "404 Not Found\n");
+        let ending = revoked.read_response(Method::Get).await;
+        assert!(["closed", "reset"].contains(&&*ending), "{ending:.20}");
+        assert!(other.read_response(Method::Get).await.starts_with("200 "));
     });
 }
 

@@ -220,7 +220,7 @@ fn a_token_that_asks_for_little_keeps_its_reserve() {
     let mut tokens = Tokens::default();
     tokens.add("busy", Right::Maintain, None);
     tokens.add("modest", Right::Write, None);
-    let credentials = Latest::new(Credentials { tokens, tls: None, is_stale: false });
+    let credentials = Latest::new(Credentials::new(tokens));
     let node = slow_node_with(1, move |config| config.credentials = Some(credentials.clone()));
     let busy = overload(&node, 600, 2 * SECOND, |number| by("busy", &cold_get(number)));
     let modest = clients(&node);

@@ -39,6 +39,7 @@ fn status() -> NodeStatus {
         uptime: Duration::from_millis(61_500),
         wall_ms: 100_000,
         stopping: false,
+        access_warnings: Vec::new(),
         members: Some(MembersStatus {
             upgrade_warning: None,
             consistency: String::new(),

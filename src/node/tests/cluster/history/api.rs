@@ -181,7 +181,7 @@ fn a_bad_time_and_a_time_on_a_write_or_a_watch_are_rejected() {
 fn a_token_reads_the_past_only_of_its_prefixes() {
     let mut tokens = Tokens::default();
     tokens.add("app", Right::Read, Some(Scope { prefixes: ["a/".to_owned()].into() }));
-    let single = standalone(Some(Latest::new(Credentials { tokens, tls: None, is_stale: false })));
+    let single = standalone(Some(Latest::new(Credentials::new(tokens))));
     for (target, allowed) in [
         ("/get?at=now&key=", "404"),
         ("/mget?at=now&key=a/1&key=", "200"),
