@@ -236,6 +236,14 @@ impl NodeReport {
         self.health["status"].as_str().unwrap_or("unreachable")
     }
 
+    /// Returns the warnings that `/health` has as sentences.
+    fn health_warnings(&self) -> Vec<String> {
+        let plain = ["upgrade_warning", "connection_warning", "overload_warning"].map(|name| &self.health[name]);
+        let of_access = self.health["access_warnings"].as_array().into_iter().flatten();
+        let all = plain.into_iter().chain(of_access.map(|warning| &warning["message"]));
+        all.filter_map(|text| text.as_str()).map(str::to_owned).collect()
+    }
+
     /// Classifies the node. If `ready` is true, only its readiness counts, and the state of its peers is ignored.
     fn classify(&self, ready: bool) -> Health {
         let serves = self.ready["status"] == "ready";
@@ -388,11 +396,7 @@ impl NodeReport {
                 problems.push(format!("peer {name} is {state}"));
             }
         }
-        problems.extend(self.health["upgrade_warning"].as_str().map(str::to_owned));
-        problems.extend(self.health["connection_warning"].as_str().map(str::to_owned));
-        problems.extend(self.health["overload_warning"].as_str().map(str::to_owned));
-        let access_warnings = self.health["access_warnings"].as_array().into_iter().flatten();
-        problems.extend(access_warnings.filter_map(|warning| warning["message"].as_str()).map(str::to_owned));
+        problems.extend(self.health_warnings());
         let purge_warning = &self.health["purge_warning"];
         if purge_warning["needs_attention"] != false {
             problems.extend(purge_warning["message"].as_str().map(str::to_owned));
