@@ -394,7 +394,7 @@ fn metadata_files_are_kept_and_a_lost_epoch_file_is_rejected() {
     }
     let node = serde_json::json!({"format": 2, "node_uuid": "7", "shards": 4, "created_ms": 5});
     assert_eq!([read("NODE"), read("NODE.bak")], [(); 2].map(|()| checksummed::encode(&node)));
-    let epoch_file: EpochFile = checksummed::decode(&read("EPOCH"), 1).expect("an intact file");
+    let epoch_file: EpochFile = checksummed::decode(&read("EPOCH"), u32::MAX).expect("an intact file");
     let done: Vec<bool> = epoch_file.streamed.values().map(|progress| progress.is_done).collect();
     assert_eq!((epoch_file.salt, epoch_file.to_clean, done), (9, Slices::ALL, vec![false, false, true, true]));
 

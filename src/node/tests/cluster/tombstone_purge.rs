@@ -20,7 +20,7 @@ use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
 use crate::cluster::purge::Watermarks;
 use crate::cluster::ring::Ring;
-use crate::data_dir::purge_file;
+use crate::data_dir::{members_file, purge_file};
 use crate::node::tests::client::{get, post};
 
 const GRACE: Duration = Duration::from_secs(60);
@@ -489,7 +489,8 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
 /// Runs A without a cluster while `work` lasts, and leaves its `MEMBERS` as release 0.17.0 does.
 fn run_alone_like_0_17(cluster: &TestCluster, work: impl FnOnce()) {
     cluster.world.kill(ip_of(A));
-    let mut members: Value = checksummed::decode(cluster.file(A, "MEMBERS").as_bytes(), 1).expect("it is intact");
+    let mut members: Value =
+        checksummed::decode(cluster.file(A, "MEMBERS").as_bytes(), members_file::FORMAT).expect("it is intact");
     members["ran_alone"] = true.into();
     let disk = cluster.world.disk(ip_of(A));
     let path = Path::new("/data/MEMBERS");
