@@ -381,6 +381,8 @@ pub(crate) const HISTORY_FREE_DIVISOR: u64 = 5;
 pub(crate) const HISTORY_SMALL_DIVISOR: u64 = 100;
 /// For this much of a node's running time, history is still kept under a window that has been removed or shortened.
 pub(crate) const HISTORY_GRACE: Duration = Duration::from_secs(24 * 3600);
+/// The running time after which data is dropped by a wall clock that has stepped forward without confirmation.
+pub(crate) const CLOCK_STEP_TRUSTED_AFTER: Duration = Duration::from_hours(24);
 /// After a start or a jump of the clock, no history expires for this long, or for its window if that is shorter.
 pub(crate) const HISTORY_EXPIRY_DELAY: Duration = Duration::from_secs(600);
 /// A page of displaced rows for another replica ends with the row that brings it to this size.

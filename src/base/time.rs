@@ -41,6 +41,11 @@ impl Instant {
     pub(crate) fn earlier_by(self, span: Duration) -> Instant {
         Instant(self.0.saturating_sub(nanos(span)))
     }
+
+    /// Returns what a clock shows at this instant if it is `lead_ms` ahead of the monotonic one.
+    pub(crate) fn ms_with_lead(self, lead_ms: i64) -> u64 {
+        (self.0 / 1_000_000).saturating_add_signed(lead_ms)
+    }
 }
 
 impl Add<Duration> for Instant {

@@ -243,7 +243,7 @@ impl SkewDetector {
     /// Returns the majority's wall clock at `now`, if client writes are refused because the local clock is behind it.
     pub(crate) fn majority_wall_ms_if_behind(&self, now: Instant) -> Option<u64> {
         let is_behind = self.refuses_writes && self.offset_ms > 0;
-        is_behind.then(|| (now.0 / 1_000_000).saturating_add_signed(self.majority_ms))
+        is_behind.then(|| now.ms_with_lead(self.majority_ms))
     }
 
     /// True if the clocks of a majority are known and agree with the local clock. If the clocks of a two-member cluster
@@ -251,6 +251,12 @@ impl SkewDetector {
     #[must_use]
     pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed
+    }
+
+    /// True if most of three or more members agree with the local clock, so that even a step of it can be trusted.
+    #[must_use]
+    pub(crate) fn confirms_steps(&self) -> bool {
+        self.confirmed && self.members >= 3
     }
 
     /// Returns how many milliseconds the majority's time is ahead of the local clock, or 0 if that is unknown.
@@ -262,7 +268,7 @@ impl SkewDetector {
 
 /// Returns a wall clock reading minus the local monotonic clock. The result saturates, because a peer may send any
 /// number as its time.
-fn lead_ms(at: Instant, wall_ms: u64) -> i64 {
+pub(super) fn lead_ms(at: Instant, wall_ms: u64) -> i64 {
     let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
     wall_ms.saturating_sub((at.0 / 1_000_000) as i64)
 }

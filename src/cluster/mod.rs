@@ -60,6 +60,7 @@ pub(crate) mod rebalance;
 pub(crate) mod ring;
 pub(crate) mod scan_plan;
 pub(crate) mod transaction;
+pub(crate) mod trusted_clock;
 pub(crate) mod vote;
 pub(crate) mod write;
 

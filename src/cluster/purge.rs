@@ -76,6 +76,8 @@ pub(crate) struct Peer {
 pub(crate) struct Observation<'a> {
     pub now: Instant,
     pub wall_ms: u64,
+    /// The time by which the age of tombstones is judged. It lags behind a wall clock that has stepped forward.
+    pub trusted_ms: u64,
     /// True if the clocks of a majority are known and agree with the local wall clock.
     pub is_clock_confirmed: bool,
     /// The number of the current epoch, or `None` during a membership change.
@@ -260,7 +262,7 @@ impl Tracker {
             return;
         }
         let Timing { grace, interval, .. } = self.timing;
-        let old_enough_ms = seen.wall_ms.saturating_sub(millis(grace));
+        let old_enough_ms = seen.trusted_ms.saturating_sub(millis(grace));
         let step_ms = millis(interval.min(grace / STEPS_PER_GRACE));
         if old_enough_ms >= own.purgeable_ms.min(own.purged_ms.saturating_add(step_ms)) {
             own.purged_ms = own.purged_ms.max(own.purgeable_ms.min(old_enough_ms));
@@ -335,7 +337,7 @@ impl Tracker {
         let round = self.timing.interval.saturating_add(self.timing.settle);
         let round = round.saturating_mul(INTERVALS_PER_ROUND);
         let allowed = self.timing.grace.saturating_add(round);
-        let due_ms = seen.wall_ms.saturating_sub(millis(allowed));
+        let due_ms = seen.trusted_ms.saturating_sub(millis(allowed));
         if since_ms >= due_ms || seen.now.since(self.undisturbed.1) <= round {
             return Vec::new();
         }

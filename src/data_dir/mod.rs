@@ -9,6 +9,7 @@ pub(crate) mod incomplete;
 pub(crate) mod members_file;
 pub(crate) mod purge_file;
 pub(crate) mod retained;
+pub(crate) mod time_file;
 
 use std::path::Path;
 use std::{fmt, io};

@@ -83,7 +83,7 @@ use self::api::auth::access_policy::AccessPolicy;
 use self::api::monitor::MonitorConfig;
 use self::api::prefix_rules::PrefixRules;
 use self::coordinator::Coordinator;
-use self::core::{ClusterState, Core};
+use self::core::{ClusterState, Core, trusted_time};
 use self::event_loop::EventLoop;
 use self::event_loop::start::{broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores};
 use self::messages::mesh::{Msg, MsgKind, broadcast};
@@ -188,6 +188,8 @@ pub(crate) async fn run_core(
     }
     let shared = Shared::new(&rt, shared_config(&config), logger.warnings());
     shared.set_partitioner(config.partitioner);
+    // Nothing is dropped by its age until the trusted time is loaded.
+    shared.set_trusted_lead_ms(i64::MIN);
     shared.table_memory.let_cache_grow(config.cache_growth, config.shards).await;
     let owners = ShardMap::new(config.shards, port.cores());
     let dir = config.store.dir.clone();
@@ -222,6 +224,7 @@ pub(crate) async fn run_core(
         broadcast_drained(&mut router.core.shards);
     } else {
         router.tick(rt.now());
+        router.core.trusted_time.save(&router.core.shards).await;
     }
     if let Some(cluster) = &mut router.core.cluster {
         if served.is_ok() {
@@ -271,7 +274,9 @@ async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Annou
         event_loop::start::load_purge_state(rt, &mut router.core, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
         let has_rows = found.may_have_rows(config.shards);
-        broadcast(rt, &mut router.core.shards.port, || MsgKind::Listen { has_rows });
+        let clock = trusted_time::load(&router.core.shards, found.newest).await;
+        broadcast(rt, &mut router.core.shards.port, || MsgKind::Listen { has_rows, clock: Box::new(clock.clone()) });
+        router.core.trusted_time.start(&router.core.shards, clock);
     }
     let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));

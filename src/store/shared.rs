@@ -103,7 +103,9 @@ pub struct Shared {
     last_served: [Cell<u16>; Lane::ALL.len()],
     stores: RefCell<Vec<Weak<Store>>>,
     job_failures: Cell<u64>,
-    clock_is_trusted: Cell<bool>,
+    clock_is_confirmed: Cell<bool>,
+    /// The trusted time minus the monotonic clock.
+    trusted_lead_ms: Cell<i64>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
     tombstone_age_min: Duration,
@@ -149,7 +151,8 @@ impl Shared {
             last_served: Default::default(),
             stores: RefCell::default(),
             job_failures: Cell::new(0),
-            clock_is_trusted: Cell::new(true),
+            clock_is_confirmed: Cell::new(true),
+            trusted_lead_ms: Cell::new(i64::MAX),
             purge_limit_ms: Cell::new(u64::MAX),
             tombstone_age_min: config.tombstone_age_min,
             shards_on_disk: config.shards_on_disk,
@@ -300,15 +303,25 @@ impl Shared {
         self.tunables.manifest_bytes.unwrap_or(fitted)
     }
 
-    /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
-    /// purged (unless `GC_GRACE` is `0s`), because a clock that is weeks ahead would purge tombstones that absent
-    /// members still lack.
-    pub(crate) fn trust_clock(&self, is_trusted: bool) {
-        self.clock_is_trusted.set(is_trusted);
+    /// Sets whether most members agree with the wall clock, which is initially assumed. While they do not, no expired
+    /// value is dropped, and no tombstone is purged unless `GC_GRACE` is `0s`.
+    pub(crate) fn confirm_clock(&self, is_confirmed: bool) {
+        self.clock_is_confirmed.set(is_confirmed);
     }
 
-    pub(crate) fn clock_is_trusted(&self) -> bool {
-        self.clock_is_trusted.get()
+    pub(crate) fn clock_is_confirmed(&self) -> bool {
+        self.clock_is_confirmed.get()
+    }
+
+    /// Sets the trusted time, as its lead over the monotonic clock. Without this call, the wall clock is trusted.
+    pub(crate) fn set_trusted_lead_ms(&self, lead_ms: i64) {
+        self.trusted_lead_ms.set(lead_ms);
+    }
+
+    /// Returns the time by which data may be dropped: the wall clock, without its steps forward that are not trusted
+    /// yet.
+    pub(crate) fn trusted_ms(&self, rt: &Rt) -> u64 {
+        rt.wall_ms().min(rt.now().ms_with_lead(self.trusted_lead_ms.get()))
     }
 
     /// Allows only tombstones older than this time to be purged, because other replicas may lack later ones. Without

@@ -50,6 +50,7 @@ impl Node {
         let seen = Observation {
             now: at(second),
             wall_ms: second * 1000,
+            trusted_ms: second * 1000,
             is_clock_confirmed: self.is_clock_confirmed,
             stable_epoch: self.stable_epoch,
             me: NodeId(0),

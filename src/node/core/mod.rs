@@ -5,18 +5,21 @@
 //!
 //! - `replicas` describes the replicas of keys, and `admission` says how many of them a request needs.
 //! - `sources` chooses the shards and replicas from which scans and watches read.
+//! - `trusted_time` tells the shards the time by which they may drop data.
 
 pub(super) mod admission;
 pub(super) mod outbox;
 pub(super) mod replicas;
 pub(super) mod sources;
 pub(super) mod timers;
+pub(super) mod trusted_time;
 
 use self::admission::Admission;
 use self::outbox::{Handover, Outbox};
 use self::replicas::Replicas;
 use self::sources::planner::SourcePlanner;
 use self::timers::Timers;
+use self::trusted_time::TrustedTime;
 use super::messages::address::{ReplyTo, RequestTag, Timer};
 use super::messages::epoch::DrainStep;
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply};
@@ -39,6 +42,7 @@ pub(crate) struct Core {
     pub cluster: Option<Box<ClusterState>>,
     pub planner: SourcePlanner,
     pub timers: Timers,
+    pub trusted_time: TrustedTime,
     pub outbox: Outbox,
 }
 
@@ -55,6 +59,7 @@ pub(crate) struct ClusterState {
 impl Core {
     pub(crate) fn new(shards: Shards, cluster: Option<Box<ClusterState>>) -> Core {
         Core {
+            trusted_time: TrustedTime::new(&shards.data_dir),
             shards,
             cluster,
             planner: SourcePlanner::default(),

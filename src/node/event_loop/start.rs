@@ -343,6 +343,7 @@ pub(in crate::node) async fn wait_for_all_cores(
 ) -> Option<Vec<(usize, Msg)>> {
     let shards = core.shards.owners.shards();
     let port = &mut core.shards.port;
+    let mut trusted_clock = None;
     let mut any_has_rows = false;
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
@@ -359,7 +360,8 @@ pub(in crate::node) async fn wait_for_all_cores(
                     found.merge(&theirs);
                     missing -= 1;
                 }
-                MsgKind::Listen { has_rows } => {
+                MsgKind::Listen { has_rows, clock } => {
+                    trusted_clock = Some(*clock);
                     any_has_rows = has_rows;
                     missing -= 1;
                 }
@@ -377,6 +379,9 @@ pub(in crate::node) async fn wait_for_all_cores(
             })
             .await;
         }
+    }
+    if let Some(clock) = trusted_clock {
+        core.trusted_time.start(&core.shards, clock);
     }
     any_has_rows |= rt.core() == 0 && found.may_have_rows(shards);
     if let Some(cluster) = core.cluster.as_mut().filter(|_| any_has_rows) {

@@ -35,6 +35,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::digest::Digest;
 use crate::cluster::quorum::Required;
+use crate::cluster::trusted_clock::TrustedClock;
 use crate::cluster::{change, majority};
 use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
 use crate::node::shared::counters::Snapshot;
@@ -82,6 +83,7 @@ pub(crate) enum MsgKind {
     Listen {
         /// True if any shard of the node has rows, or is damaged.
         has_rows: bool,
+        clock: Box<TrustedClock>,
     },
     /// The sender accepts connections, and reports how many of the other members it has reached.
     Connectivity(Connectivity),

@@ -32,4 +32,4 @@ mod log_messages;
 pub(super) mod membership;
 pub(super) mod purging;
 mod rollback_guard;
-mod small_file;
+pub(super) mod small_file;

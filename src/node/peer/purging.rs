@@ -130,7 +130,9 @@ impl Purging {
         self.controller = Some(Box::new(controller));
         self.state = PurgeState { stored: watermarks, started_empty: age_ms.is_none(), ..PurgeState::default() };
         self.update_rollback_guard(members, peers);
-        self.advance(members, peers, port);
+        // The trusted time is not loaded yet.
+        let trusted_ms = 0;
+        self.advance(members, peers, trusted_ms, port);
     }
 
     /// Returns the purge limit and the watermarks, as core 0 has decided them.
@@ -188,12 +190,18 @@ impl Purging {
     }
 
     /// On core 0, advances the state. It runs with each heartbeat.
-    pub(crate) fn advance(&mut self, members: &mut Membership, peers: &mut Peers, port: &mut Port<Msg>) {
+    pub(crate) fn advance(
+        &mut self,
+        members: &mut Membership,
+        peers: &mut Peers,
+        trusted_ms: u64,
+        port: &mut Port<Msg>,
+    ) {
         if let Some(controller) = &mut self.controller {
             // A handshake may have found the directory outdated, which must be stored and sent to the other cores.
             self.state.stored.outdated |= members.rollback_guard.tombstones.is_outdated;
             controller.tracker.note_purged(members.rollback_guard.peers_purged_ms);
-            controller.advance(&mut self.state, members, peers, port);
+            controller.advance(&mut self.state, members, peers, trusted_ms, port);
             self.update_rollback_guard(members, peers);
         }
     }
@@ -229,7 +237,14 @@ impl PurgeController {
     }
 
     /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change.
-    fn advance(&mut self, state: &mut PurgeState, members: &mut Membership, peers: &mut Peers, port: &mut Port<Msg>) {
+    fn advance(
+        &mut self,
+        state: &mut PurgeState,
+        members: &mut Membership,
+        peers: &mut Peers,
+        trusted_ms: u64,
+        port: &mut Port<Msg>,
+    ) {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
         let is_unreplicated = members.replication_factor() == 1 && peers.member_table.epoch.next.is_none();
         if peers.member_table.role != Role::Member {
@@ -239,7 +254,7 @@ impl PurgeController {
             state.warning = None;
         } else {
             self.poll_members(peers);
-            self.decide_limit(state, members, peers);
+            self.decide_limit(state, members, peers, trusted_ms);
         }
         // A former replica may still have a value that a tombstone must replace, however old that tombstone is.
         if members.may_be_rebalancing(peers) {
@@ -323,7 +338,7 @@ impl PurgeController {
     }
 
     /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
-    fn decide_limit(&mut self, state: &mut PurgeState, members: &Membership, peers: &Peers) {
+    fn decide_limit(&mut self, state: &mut PurgeState, members: &Membership, peers: &Peers, trusted_ms: u64) {
         let has_probed_peers = members.serving.has_probed_peers;
         let other = |node| Peer {
             node,
@@ -336,6 +351,7 @@ impl PurgeController {
         let seen = Observation {
             now: peers.rt.now(),
             wall_ms: peers.rt.wall_ms(),
+            trusted_ms,
             is_clock_confirmed: has_probed_peers && peers.clocks.is_confirmed(),
             stable_epoch: epoch.next.is_none().then_some(epoch.number),
             me: peers.config.me,

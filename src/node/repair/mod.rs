@@ -130,7 +130,8 @@ impl ReplicaRepair {
         }
         let problem = self.anti_entropy.as_ref().and_then(|passes| passes.borrow().routine_problem(shards.rt.now()));
         cluster.purging.set_problem(problem, &mut shards.port);
-        cluster.purging.advance(&mut cluster.members, &mut cluster.peers, &mut shards.port);
+        let trusted_ms = shards.shared.trusted_ms(&shards.rt);
+        cluster.purging.advance(&mut cluster.members, &mut cluster.peers, trusted_ms, &mut shards.port);
     }
 
     /// Returns for each member whether this core's shards have dirty slices to send to it.

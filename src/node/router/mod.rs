@@ -232,18 +232,21 @@ impl Router {
         calls + taken
     }
 
-    /// Reads the wall clock, and passes the current clock skew and purge limit to the shards. Called once per iteration
-    /// of the event loop.
+    /// Reads the wall clock, and passes the clock skew, the purge limit and the trusted time to the shards. Called once
+    /// per iteration of the event loop.
     pub(crate) fn tick(&mut self, now: Instant) {
         let shards = &mut self.core.shards;
         shards.wall_ms = shards.rt.wall_ms();
+        let mut confirms_steps = false;
         if let Some(cluster) = &mut self.core.cluster {
             let peers = &mut cluster.peers;
             peers.check_for_clock_step(now, shards.wall_ms);
             shards.skew_ms = peers.clocks.excessive_skew_ms();
-            shards.shared.trust_clock(peers.clocks.is_confirmed());
+            shards.shared.confirm_clock(peers.clocks.is_confirmed());
             shards.shared.limit_purging(cluster.purging.state().limit_ms);
+            confirms_steps = peers.clocks.confirms_steps();
         }
+        self.core.trusted_time.poll(shards, now, confirms_steps);
         self.coordinator.poll_history(&self.core, now);
     }
 
@@ -265,6 +268,7 @@ impl Router {
             self.coordinator.wake_at(&mut self.core),
             self.admin.wake_at(),
             self.watches.tick_at,
+            Some(self.core.trusted_time.wake_at()),
             self.core.shards.subscribers_due_at(),
             self.core.peers().map(|peers| peers.wake_at()),
             self.core.cluster().and(self.reconfig.wake_at()),

@@ -15,7 +15,7 @@ impl Store {
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
         // A value that is on its way to an ingested table may need any tombstone.
         let is_ingesting = self.state.borrow().is_ingesting && !bugs::is_active(Bug::PurgeDuringIngestion);
-        if !is_ingesting && (self.shared.clock_is_trusted() || grace.is_zero()) {
+        if !is_ingesting && (self.shared.clock_is_confirmed() || grace.is_zero()) {
             self.version_at_age(age).min(replicated).min(self.history.purge_limit(self.state.borrow().max_version()))
         } else {
             Version::ZERO
@@ -26,15 +26,15 @@ impl Store {
     pub(crate) fn expired_ms(&self) -> u64 {
         // In history, the tombstone begins at the expiry, and must have its minimum age from then on.
         let age = if self.history.is_active() { TOMBSTONE_AGE_MIN } else { 2 * CLOCK_SKEW_MAX };
-        if self.shared.clock_is_trusted() {
+        if self.shared.clock_is_confirmed() {
             self.version_at_age(age).wall_ms().min(self.feed.erasable_expiry_ms())
         } else {
             0
         }
     }
 
-    /// Returns the version below which all versions were assigned longer than `age` ago.
+    /// Returns the version below which all versions were assigned longer than `age` ago, by the trusted time.
     pub(crate) fn version_at_age(&self, age: Duration) -> Version {
-        Version::at_ms(self.rt.wall_ms().saturating_sub(age.as_millis() as u64))
+        Version::at_ms(self.shared.trusted_ms(&self.rt).saturating_sub(age.as_millis() as u64))
     }
 }

@@ -1,4 +1,5 @@
-//! Pure. The time by which history expires. It follows the wall clock with caution, because expiry cannot be undone.
+//! Pure. The time by which history expires. It is never ahead of the trusted time, and follows even a step of that with
+//! caution, because expiry cannot be undone.
 
 use std::time::Duration;
 
@@ -13,6 +14,8 @@ pub(super) struct ExpiryClock {
     read_at: Option<Instant>,
     /// The last reading of the wall clock.
     pub wall_ms: u64,
+    /// The trusted time at that reading.
+    trusted_ms: u64,
     /// The latest time that has been followed.
     reached_ms: u64,
     /// How long the wall clock has run since the start, or since it last jumped forward.
@@ -21,14 +24,21 @@ pub(super) struct ExpiryClock {
 
 impl ExpiryClock {
     /// Returns the state after another reading of the wall clock.
-    pub(super) fn advanced(self, now: Instant, wall_ms: u64) -> ExpiryClock {
+    pub(super) fn advanced(self, now: Instant, wall_ms: u64, trusted_ms: u64) -> ExpiryClock {
         let Some(elapsed) = self.read_at.map(|at| now.since(at)) else {
-            return ExpiryClock { read_at: Some(now), wall_ms, reached_ms: wall_ms, steady_for: Duration::ZERO };
+            return ExpiryClock {
+                read_at: Some(now),
+                wall_ms,
+                trusted_ms,
+                reached_ms: wall_ms,
+                steady_for: Duration::ZERO,
+            };
         };
         let has_jumped = wall_ms > self.wall_ms + millis(elapsed) + CLOCK_SPREAD_MS;
         ExpiryClock {
             read_at: Some(now),
             wall_ms,
+            trusted_ms,
             reached_ms: wall_ms.clamp(self.reached_ms, self.reached_ms + millis(CATCH_UP_FACTOR * elapsed)),
             steady_for: if has_jumped { Duration::ZERO } else { self.steady_for + elapsed },
         }
@@ -40,6 +50,6 @@ impl ExpiryClock {
         if millis(self.steady_for) < window_ms.min(millis(HISTORY_EXPIRY_DELAY)) {
             return 0;
         }
-        self.wall_ms.min(self.reached_ms).saturating_sub(window_ms)
+        self.trusted_ms.min(self.reached_ms).saturating_sub(window_ms)
     }
 }

@@ -150,7 +150,7 @@ impl History {
         let last_expiry_ms = self.request_expiry_bound_ms(store, start_ms);
         self.update_coverage(|coverage| coverage.begin(&windows, start_ms, last_expiry_ms, has_current_rows));
         self.warn_if_ahead(now_ms, start_ms);
-        self.clock.update(|clock| clock.advanced(self.rt.now(), now_ms));
+        self.clock.update(|clock| clock.advanced(self.rt.now(), now_ms, self.shared.trusted_ms(&self.rt)));
         // This need not be stored until a row is dropped, and `INDEX` is written then.
         self.coverage.borrow_mut().expire(&windows, self.clock.get());
     }

@@ -231,7 +231,7 @@ impl Reader<'_> {
     }
 
     fn is_from_future(&self, entry: Entry<'_>) -> bool {
-        self.store.shared.clock_is_trusted() && entry.begin().wall_ms() > self.store.rt.wall_ms() + CLOCK_SPREAD_MS
+        self.store.shared.clock_is_confirmed() && entry.begin().wall_ms() > self.store.rt.wall_ms() + CLOCK_SPREAD_MS
     }
 
     async fn read_key(&self, part: &Part, key: &[u8]) -> Result<Page, FileError> {

@@ -23,6 +23,7 @@ use crate::data_dir::epoch_file::EpochFile;
 use crate::data_dir::identity::{self, NodeIdentity, RESHARDED};
 use crate::data_dir::incomplete::INCOMPLETE;
 use crate::data_dir::purge_file;
+use crate::data_dir::time_file;
 use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::Owner;
@@ -32,7 +33,7 @@ use crate::store::offline::reshard::{NewShard, OldShards, Placement, ProgressRep
 /// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
 /// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
 /// they have been in contact with OUT.
-pub(super) const UNCHANGED_FILES: [&str; 5] = ["MEMBERS", "CLOCK", purge_file::FILE, LABEL, RESTORED];
+pub(super) const UNCHANGED_FILES: [&str; 6] = ["MEMBERS", "CLOCK", time_file::FILE, purge_file::FILE, LABEL, RESTORED];
 
 /// The source, target and shard count of a reshard.
 #[derive(Clone)]

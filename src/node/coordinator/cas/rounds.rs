@@ -332,7 +332,7 @@ fn is_ahead(core: &Core, ballot: Version) -> bool {
     let shards = &core.shards;
     ballot.wall_ms() > shards.now_ms() + CLOCK_SPREAD_MS
         && core.cluster.is_some()
-        && (shards.shared.clock_is_trusted() || shards.skew_ms.is_some())
+        && (shards.shared.clock_is_confirmed() || shards.skew_ms.is_some())
 }
 
 /// Logs the row of a standalone node. The result is delivered later, even if the log refuses it.

@@ -297,6 +297,6 @@ fn pass_from_now(shards: &Shards, cluster: &ClusterState) -> Result<Pass, PassPr
     Ok(Pass {
         epoch: cluster.members.placement.number,
         began: shards.rt.now(),
-        sent_ms: shards.wall_ms.saturating_sub(settle_ms),
+        sent_ms: shards.shared.trusted_ms(&shards.rt).saturating_sub(settle_ms),
     })
 }

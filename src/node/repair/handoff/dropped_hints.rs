@@ -12,6 +12,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::millis;
 use crate::base::version::Version;
+use crate::cluster::hints::Event;
 use crate::data_dir::hint_row::Hint;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_log::Damaged;
@@ -21,22 +22,35 @@ use crate::node::shared::counters::Metric;
 /// Returns the lowest version of a hint that is still sent, which is nine tenths of `GC_GRACE` old. The margin to the
 /// tombstones that may have been purged allows for clock skew, and lets the member receive all newer hints before the
 /// next tombstone is purged.
-pub(super) fn min_hint_version(shards: &Shards, members: &Membership) -> Version {
+pub(super) fn min_hint_version(now_ms: u64, members: &Membership) -> Version {
     let grace = members.config.gc_grace;
     let age_max = millis(grace - grace / 10);
-    Version::at_ms(shards.wall_ms.saturating_sub(age_max))
+    Version::at_ms(now_ms.saturating_sub(age_max))
 }
 
 impl ReplicaRepair {
     /// Drops hints that are too old to be sent. Their slices are marked as dirty, and the hints are removed from the
     /// log once that is durable.
+    ///
+    /// A hint that no dirty slice can replace must also be too old by the trusted time. Until it is, or until the wall
+    /// clock is corrected, it is neither sent nor dropped.
     pub(super) fn drop_expired_hints(
         &mut self,
         shards: &Shards,
         members: &Membership,
         pair: (usize, NodeId),
-        hints: Vec<Hint>,
+        mut hints: Vec<Hint>,
     ) {
+        let trusted_from = min_hint_version(shards.shared.trusted_ms(&shards.rt), members);
+        let target = self.target_mut(pair);
+        let may_drop = |hint: &&Hint| {
+            let slice = shards.partitioner().hash(&hint.key).slice();
+            hint.entry.version < trusted_from || target.can_send_slice(members, pair.1, slice)
+        };
+        hints.truncate(hints.iter().take_while(may_drop).count());
+        if hints.is_empty() {
+            return self.finish_step(shards, pair, Event::Failed);
+        }
         let is_local = pair.1 == members.config.me;
         let count = hints.len() as u64;
         shards.counters.add(Metric::HintsDropped, count);

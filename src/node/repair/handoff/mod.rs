@@ -397,7 +397,7 @@ impl ReplicaRepair {
         mut hints: Vec<Hint>,
     ) {
         // The hints are sorted by version, with the oldest first.
-        let from = min_hint_version(shards, &cluster.members);
+        let from = min_hint_version(shards.wall_ms, &cluster.members);
         let expired = hints.partition_point(|hint| hint.entry.version < from);
         if expired > 0 {
             hints.truncate(expired);
@@ -565,14 +565,18 @@ impl TargetHandoff {
         }
     }
 
-    /// Marks a slice as dirty, because the member `node` has missed rows in it that the hint log does not hold. A pass
-    /// cannot help this node itself. Nor may it send a slice that the two do not share, whose rows may be stale.
-    fn mark_dirty(&mut self, members: &Membership, node: NodeId, slice: Slice) {
+    /// True if a pass can send the rows of `slice` to the member `node`. A pass cannot help this node itself. Nor may
+    /// it send a slice that the two do not share, whose rows may be stale.
+    fn can_send_slice(&self, members: &Membership, node: NodeId, slice: Slice) -> bool {
         let me = members.config.me;
-        if node != me
+        node != me
             && members.placement.is_replica(slice, me)
             && self.shared.as_ref().is_none_or(|shared| shared.contains(slice))
-        {
+    }
+
+    /// Marks a slice as dirty, because the member `node` has missed rows in it that the hint log does not hold.
+    fn mark_dirty(&mut self, members: &Membership, node: NodeId, slice: Slice) {
+        if self.can_send_slice(members, node, slice) {
             self.state.mark_dirty(slice);
             self.unsaved = true;
             // Schedule a tick now. An idle state machine would otherwise act only when the member next comes back.

@@ -43,6 +43,7 @@ mod shutdown;
 mod startup;
 mod tombstone_purge;
 mod transactions;
+mod trusted_time;
 mod watch;
 mod write_order;
 mod zones;

@@ -167,6 +167,9 @@ fn a_purge_by_a_wrong_clock_does_not_count_against_later_tokens() {
     cluster.set("p?ttl=24h", "1");
     let earlier = cluster.resuming_target(A);
     cluster.world.set_skew_ms(ip_of(A), 11 * 24 * 3_600_000);
+    // The node trusts the wrong clock, as it would after a day.
+    let time = serde_json::json!({"format": 1, "trusted_ms": i64::MAX, "steps": []});
+    cluster.world.disk(ip_of(A)).write("/data/TIME".as_ref(), &crate::base::checksummed::encode(&time));
     cluster.crash_and_boot_alone();
     cluster.world.run_for(6 * SETTLE_TIME);
     cluster.compact_and_rest(A);
