@@ -241,6 +241,7 @@ fn a_voted_change_ends_only_the_positions_from_before_it() {
 fn amid_writes_a_resume_repeats_at_most_ten_seconds() {
     let cluster = standalone();
     let mut stream = cluster.open(A, "/watch?state=no", "");
+    assert_eq!(stream.events(MOMENT), [""; 0]);
     for second in 10..40 {
         cluster.set(&second.to_string(), "1");
         assert_eq!(stream.events(Duration::from_secs(1)), [format!("{second}=1")]);
