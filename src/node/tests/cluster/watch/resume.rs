@@ -46,6 +46,12 @@ impl TestCluster {
         self.world.run_for(REST);
     }
 
+    /// Makes A trust its wall clock from its next start, as it otherwise would only after a day.
+    fn trust_clock_at_next_start(&self) {
+        let time = serde_json::json!({"format": 1, "trusted_ms": i64::MAX, "steps": []});
+        self.world.disk(ip_of(A)).write("/data/TIME".as_ref(), &crate::base::checksummed::encode(&time));
+    }
+
     fn crash_and_boot_alone(&self) {
         self.world.crash(ip_of(A));
         boot_standalone(self, MemoryPool::default().size());
@@ -153,6 +159,8 @@ fn an_old_value_is_not_purged_right_after_its_expiry() {
     cluster.world.run_for(SETTLE_TIME);
     cluster.compact_and_rest(A);
     cluster.set("p", "1");
+    // The crash would set the trusted time back by up to a minute.
+    cluster.trust_clock_at_next_start();
     cluster.crash_and_boot_alone();
     assert_eq!(cluster.resumed(A, &target), ["p=1"]);
     assert_eq!(cluster.metric(A, "tombstones"), 1);
@@ -167,9 +175,7 @@ fn a_purge_by_a_wrong_clock_does_not_count_against_later_tokens() {
     cluster.set("p?ttl=24h", "1");
     let earlier = cluster.resuming_target(A);
     cluster.world.set_skew_ms(ip_of(A), 11 * 24 * 3_600_000);
-    // The node trusts the wrong clock, as it would after a day.
-    let time = serde_json::json!({"format": 1, "trusted_ms": i64::MAX, "steps": []});
-    cluster.world.disk(ip_of(A)).write("/data/TIME".as_ref(), &crate::base::checksummed::encode(&time));
+    cluster.trust_clock_at_next_start();
     cluster.crash_and_boot_alone();
     cluster.world.run_for(6 * SETTLE_TIME);
     cluster.compact_and_rest(A);
