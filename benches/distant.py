@@ -3,7 +3,7 @@
 
     benches/distant.py target/release/kvstore [OTHER_PROGRAM ...]
 
-Three nodes with W = R = 2 run on loopback. Each node is known to the others by the port of a relay, which delays the
+Three nodes run on loopback. Each node is known to the others by the port of a relay, which delays the
 links to and from the distant member. A throttled member is stopped for 90 ms of every 100 ms. Clients connect directly.
 The requests alternate with those to a second, healthy cluster, so that both see the same load on the CPUs and the disk.
 Each cell gives the median and the 90th percentile of sequential requests, through the node at which they are highest,
@@ -14,10 +14,8 @@ import argparse
 import contextlib
 import http.client
 import itertools
-import os
 import signal
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -25,8 +23,9 @@ from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from processes import Failed
-from relay import HOST, NOBODY, Cluster, kvstore_cluster
+from kvstore_nodes import Cluster, Launch, new_folder
+from processes import HOST, Failed
+from relay import NOBODY
 
 MEMBERS = "ABC"
 KEYS = 100
@@ -43,19 +42,10 @@ rounds = itertools.count()
 
 
 @contextlib.contextmanager
-def start_cluster(program: str, directory: str | None) -> Iterator[Cluster]:
-    with (
-        tempfile.TemporaryDirectory(dir=directory) as home,
-        kvstore_cluster(program, [Path(home)] * len(MEMBERS)) as cluster,
-    ):
-        yield cluster
-
-
-@contextlib.contextmanager
 def made_distant(round_trip_ms: float, cluster: Cluster, member: int) -> Iterator[None]:
-    cluster.relay.delay(round_trip_ms, member)
+    cluster.delay(round_trip_ms, member)
     yield
-    cluster.relay.delay(0, NOBODY)
+    cluster.delay(0, NOBODY)
 
 
 @contextlib.contextmanager
@@ -64,9 +54,9 @@ def throttled(cluster: Cluster, member: int) -> Iterator[None]:
 
     def throttle() -> None:
         while not ended.wait(RUNNING_S):
-            cluster.nodes[member].send_signal(signal.SIGSTOP)
+            cluster.processes[member].send_signal(signal.SIGSTOP)
             ended.wait(STOPPED_S)
-            cluster.nodes[member].send_signal(signal.SIGCONT)
+            cluster.processes[member].send_signal(signal.SIGCONT)
 
     thread = threading.Thread(target=throttle)
     thread.start()
@@ -131,8 +121,9 @@ def main() -> None:
     }
     for program in options.programs:
         print(f"\n| {program}: p50, p90 in ms (ratios) | {' | '.join(REQUESTS)} |\n|---|---|---|---|")
-        setup = os.path.abspath(program), options.dir
-        with start_cluster(*setup) as cluster, start_cluster(*setup) as healthy:
+        with contextlib.ExitStack() as stack:
+            folders = [new_folder(stack, options.dir)] * len(MEMBERS)
+            cluster, healthy = (Launch(program).start_cluster(stack, folders, relayed=True) for _ in range(2))
             print_row("all healthy", cluster.ports, healthy.ports, *durations)
             for (label, fault), (member, name) in itertools.product(faults.items(), enumerate(MEMBERS)):
                 others = [it.ports[:member] + it.ports[member + 1 :] for it in (cluster, healthy)]

@@ -13,6 +13,7 @@ and use the drivers of the clients' shared scenarios, and print the calls that f
 
 import argparse
 import asyncio
+import contextlib
 import importlib
 import json
 import os
@@ -21,7 +22,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -32,7 +32,10 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(Path(__file__).parent / "compare"))
+from kvstore_nodes import Launch, Node, new_folder
+from processes import ROOT
+
 PORTS = {1: 23001, 2: 23002, 3: 23003}
 NAMES = {member: f"localhost:{port}" for member, port in PORTS.items()}
 KEYS = 20_000
@@ -90,30 +93,28 @@ async def send(member: int, line: str, body: str = "") -> tuple[str, str]:
     return head.split()[1], text
 
 
-class Cluster:
-    def __init__(self, program: str, home: Path, calls_per_s: int) -> None:
+class Case:
+    """The members of one case, the requests that probe them, and the answers."""
+
+    def __init__(self, program: str, calls_per_s: int, stack: contextlib.ExitStack) -> None:
         self.program = program
         self.calls_per_s = calls_per_s
-        self.home = home
-        self.settings = {"CLUSTER_CONSISTENCY": "quorum", "KVSTORE_CORES": "1", "MEMORY_LIMIT": "256MB"}
+        self.stack = stack
+        self.home = new_folder(stack, None)
+        self.env = ["MEMORY_LIMIT=256MB"]
         self.timeout_s = 5.0
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes: dict[int, Node] = {}
         self.clients: list[asyncio.Task[None]] = []
         self.began = time.monotonic()
         # For each description of an answer, the time at which each request was sent and how long it took.
         self.answers: dict[str, list[tuple[float, float]]] = defaultdict(list)
 
     def start(self, member: int, *flags: str) -> None:
-        peers = ",".join(NAMES.values())
-        command = [self.program, "-port", str(PORTS[member]), "-dir", f"{member}/data", "-peers", peers, *flags]
-        with (self.home / f"{member}.log").open("a") as log:
-            self.nodes[member] = subprocess.Popen(
-                command, cwd=self.home, env=self.settings, group=member, stdout=log, stderr=log
-            )
-
-    def kill(self, member: int) -> None:
-        self.nodes[member].kill()
-        self.nodes[member].wait()
+        """Starts a member without waiting for it, which would hold up the probes."""
+        launch = Launch(self.program, env=self.env, launcher=["setpriv", f"--regid={member}", "--keep-groups"])
+        data, log = self.home / f"{member}/data", self.home / f"{member}.log"
+        self.nodes[member] = launch.node(self.stack, data, PORTS[member], ["-peers", ",".join(NAMES.values())], log)
+        self.nodes[member].spawn(*flags)
 
     def note(self, text: str) -> None:
         print(f"  at {time.monotonic() - self.began:.1f} s: {text}", flush=True)
@@ -198,95 +199,95 @@ def nft(rules: str) -> None:
     subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
 
 
-async def killed(cluster: Cluster) -> None:
-    await cluster.open()
-    cluster.step("member 3 is killed")
-    cluster.kill(3)
+async def killed(case: Case) -> None:
+    await case.open()
+    case.step("member 3 is killed")
+    case.nodes[3].kill()
     await asyncio.sleep(10)
-    cluster.step("it starts again")
-    cluster.start(3)
-    await cluster.wait_until_well()
+    case.step("it starts again")
+    case.start(3)
+    await case.wait_until_well()
 
 
-async def frozen(cluster: Cluster) -> None:
-    await cluster.open()
-    cluster.step("member 3 is frozen")
-    cluster.nodes[3].send_signal(signal.SIGSTOP)
+async def frozen(case: Case) -> None:
+    await case.open()
+    case.step("member 3 is frozen")
+    case.nodes[3].process.send_signal(signal.SIGSTOP)
     await asyncio.sleep(15)
-    cluster.step("it continues")
-    cluster.nodes[3].send_signal(signal.SIGCONT)
-    await cluster.wait_until_well()
+    case.step("it continues")
+    case.nodes[3].process.send_signal(signal.SIGCONT)
+    await case.wait_until_well()
 
 
-async def lost_disk(cluster: Cluster) -> None:
-    await cluster.open()
-    cluster.step("member 3 starts on an empty directory")
-    cluster.kill(3)
-    shutil.rmtree(cluster.home / "3")
-    cluster.start(3)
+async def lost_disk(case: Case) -> None:
+    await case.open()
+    case.step("member 3 starts on an empty directory")
+    case.nodes[3].kill()
+    shutil.rmtree(case.home / "3")
+    case.start(3)
     await asyncio.sleep(6)
-    cluster.step("it is replaced")
-    await cluster.run(f"cluster replace {NAMES[3]} -at {NAMES[1]}")
-    await cluster.wait_until_well()
+    case.step("it is replaced")
+    await case.run(f"cluster replace {NAMES[3]} -at {NAMES[1]}")
+    await case.wait_until_well()
 
 
-async def full_disk(cluster: Cluster) -> None:
-    disks = {cluster.home / str(member): size for member, size in {1: "200m", 2: "200m", 3: "120m"}.items()}
+async def full_disk(case: Case) -> None:
+    disks = {case.home / str(member): size for member, size in {1: "200m", 2: "200m", 3: "120m"}.items()}
     for disk, size in disks.items():
         disk.mkdir()
         await command("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(disk))
-    await cluster.open()
+        case.stack.callback(subprocess.run, ["umount", str(disk)], check=True)
+    await case.open()
     for member in (3, 1):
-        cluster.step(f"puts fill the disk of member {member}")
+        case.step(f"puts fill the disk of member {member}")
         while (await send(member, "GET /health"))[0] == "200":
             await send(1, f"PUT /kv/large/{random.getrandbits(64):x}", os.urandom(50_000).hex())
-        cluster.note("it is full")
+        case.note("it is full")
         await asyncio.sleep(8)
-    cluster.step("the disks are enlarged")
+    case.step("the disks are enlarged")
     for disk in disks:
         await command("mount", "-o", "remount,size=1g", str(disk))
-    await cluster.wait_until_well()
+    await case.wait_until_well()
 
 
-async def partition(cluster: Cluster) -> None:
-    await cluster.open()
-    cluster.step("member 3 is cut off from the others")
+async def partition(case: Case) -> None:
+    await case.open()
+    case.step("member 3 is cut off from the others")
     nft(CUT_LINKS)
     await asyncio.sleep(15)
-    cluster.step("the partition ends")
+    case.step("the partition ends")
     nft(MEND_LINKS)
-    await cluster.wait_until_well()
+    await case.wait_until_well()
 
 
-async def lost_majority(cluster: Cluster) -> None:
-    await cluster.open()
-    cluster.step("members 2 and 3 are killed")
-    cluster.kill(2)
-    cluster.kill(3)
+async def lost_majority(case: Case) -> None:
+    await case.open()
+    case.step("members 2 and 3 are killed")
+    case.nodes[2].kill()
+    case.nodes[3].kill()
     await asyncio.sleep(6)
-    cluster.step("member 2 starts again")
-    cluster.start(2)
+    case.step("member 2 starts again")
+    case.start(2)
     await asyncio.sleep(6)
-    cluster.step("member 2 is lost too, and member 1 forms the cluster anew")
-    cluster.kill(2)
-    cluster.nodes[1].terminate()
-    await asyncio.to_thread(cluster.nodes[1].wait)
-    cluster.start(1, "-reform", "-peers", NAMES[1])
+    case.step("member 2 is lost too, and member 1 forms the cluster anew")
+    case.nodes[2].kill()
+    await asyncio.to_thread(case.nodes[1].stop)
+    case.start(1, "-reform", "-peers", NAMES[1])
     await asyncio.sleep(6)
 
 
-async def rush(cluster: Cluster) -> None:
-    cluster.settings |= {"CACHE_SIZE": "2MB", "DISK_LIMITS": "300,125MB"}
-    cluster.timeout_s = 1
-    await cluster.open()
+async def rush(case: Case) -> None:
+    case.env += ["CACHE_SIZE=2MB", "DISK_LIMITS=300,125MB"]
+    case.timeout_s = 1
+    await case.open()
     gets = f"bench -workload get -keys {KEYS} -max-errors 100 -quiet {' '.join(NAMES.values())}"
-    report = cluster.home / "report.json"
-    await cluster.run(f"{gets} -c 64 -z 4s -json {report}")
-    cluster.note(f"the capacity is {json.loads(report.read_text())['totals']['items_per_s']:.0f} gets a second")
-    cluster.step("gets arrive at 1,200 a second, and are given up after 1 s")
-    await cluster.run(f"{gets} -rate 1200 -t 1s -c 1400 -warmup 5s -z 10s -json {report}")
-    cluster.note(f"in the last 10 s: {json.loads(report.read_text())['within_timeout']}")
-    cluster.step("the rush ends")
+    report = case.home / "report.json"
+    await case.run(f"{gets} -c 64 -z 4s -json {report}")
+    case.note(f"the capacity is {json.loads(report.read_text())['totals']['items_per_s']:.0f} gets a second")
+    case.step("gets arrive at 1,200 a second, and are given up after 1 s")
+    await case.run(f"{gets} -rate 1200 -t 1s -c 1400 -warmup 5s -z 10s -json {report}")
+    case.note(f"in the last 10 s: {json.loads(report.read_text())['within_timeout']}")
+    case.step("the rush ends")
 
 
 @dataclass
@@ -369,18 +370,18 @@ def distance(offset_s: float) -> float:
     return abs(offset_s - FREEZE_S / 2)
 
 
-async def frozen_under(language: str, cluster: Cluster) -> None:
-    await cluster.load()
+async def frozen_under(language: str, case: Case) -> None:
+    await case.load()
     service = Service(language)
-    running = asyncio.create_task(asyncio.to_thread(service.run, cluster.calls_per_s))
+    running = asyncio.create_task(asyncio.to_thread(service.run, case.calls_per_s))
     freezes = []
     try:
         await asyncio.sleep(DEADLINE_S)
-        for node in cluster.nodes.values():
-            node.send_signal(signal.SIGSTOP)
+        for node in case.nodes.values():
+            node.process.send_signal(signal.SIGSTOP)
             freezes.append(time.monotonic())
             await asyncio.sleep(FREEZE_S)
-            node.send_signal(signal.SIGCONT)
+            node.process.send_signal(signal.SIGCONT)
             await asyncio.sleep(FREEZE_S)
     finally:
         service.is_running = False
@@ -405,7 +406,7 @@ async def command(*words: str) -> None:
     await asyncio.to_thread(subprocess.run, words, check=True)
 
 
-CASES: dict[str, Callable[[Cluster], Awaitable[None]]] = {
+CASES: dict[str, Callable[[Case], Awaitable[None]]] = {
     case.__name__: case for case in (killed, frozen, lost_disk, full_disk, partition, lost_majority, rush)
 }
 CASES |= {language: partial(frozen_under, language) for language in LANGUAGES}
@@ -413,17 +414,11 @@ CASES |= {language: partial(frozen_under, language) for language in LANGUAGES}
 
 async def run_case(program: str, name: str, calls_per_s: int) -> None:
     print(f"== {name}")
-    with tempfile.TemporaryDirectory() as home:
-        cluster = Cluster(program, Path(home), calls_per_s)
-        try:
-            await CASES[name](cluster)
-            await asyncio.sleep(3)
-            cluster.step("")
-        finally:
-            for member in cluster.nodes:
-                cluster.kill(member)
-            for disk in filter(Path.is_mount, cluster.home.iterdir()):
-                await command("umount", str(disk))
+    with contextlib.ExitStack() as stack:
+        case = Case(program, calls_per_s, stack)
+        await CASES[name](case)
+        await asyncio.sleep(3)
+        case.step("")
 
 
 def main() -> None:

@@ -14,9 +14,6 @@ a fifth of the disk must be free. -scale multiplies all counts, rates and durati
 
 import argparse
 import contextlib
-import http.client
-import json
-import os
 import random
 import statistics
 import sys
@@ -28,9 +25,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from processes import START_TIMEOUT_S, Failed, Process, free_ports, output_of, running, wait_until_idle
+from kvstore_nodes import Launch, Node, new_folder
+from processes import Failed, cpu_seconds, peak_memory_mib, running, wait_until_idle
 
-HOST = "127.0.0.1"
 MEMORY_LIMIT_MB = 256
 BATCH_ROWS = 100
 
@@ -53,71 +50,20 @@ class Options:
         return [bool((number + side) % 2) for number in range(self.rounds) for side in range(2)]
 
 
-@dataclass
-class Node:
-    program: str
-    url: str
-    process: Process
-
-    def run(self, line: str) -> str:
-        return output_of([self.program, *line.split(), "-url", self.url, "-timeout", "60s"])
-
-    def bench_command(self, flags: str, path: str = "") -> list[str]:
-        return [self.program, "bench", "-quiet", "-cpus", "1", "-o", "json", *flags.split(), self.url + path]
-
-    def bench(self, flags: str, path: str = "") -> float:
-        """Returns the median latency in milliseconds."""
-        report = json.loads(output_of(self.bench_command(flags, path)))
-        if list(report["statuses"]) != ["200"]:
-            raise Failed(f"{flags} {path} gets {report['statuses']}")
-        return float(report["totals"]["service"]["p50_ns"]) / 1e6
-
-    def write(self, keys: int, rows: int, flags: str = "") -> None:
-        batches = max(1, rows // BATCH_ROWS)
-        self.bench(f"-workload batch -dist sequential -consistency all -keys {keys} -n {batches} -c 1 -pipeline 8 {flags}")
-
-    def get(self, target: str) -> tuple[bytes, str]:
-        """Repeats a request until it succeeds, and returns the body and X-KV-At."""
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while time.monotonic() < deadline and self.process.poll() is None:
-            with contextlib.suppress(ConnectionError), contextlib.closing(http.client.HTTPConnection(self.url)) as line:
-                line.request("GET", target)
-                response = line.getresponse()
-                if response.status == http.HTTPStatus.OK:
-                    return response.read(), response.getheader("X-KV-At", "")
-            time.sleep(0.1)
-        raise Failed(f"{target} fails on {self.url}")
-
-    def metric(self, name: str) -> int:
-        return int(json.loads(self.get("/metrics")[0])[name])
-
-    def cpu_seconds(self) -> float:
-        threads = Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
-        return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
-
-    def peak_mb(self) -> float:
-        return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024
+def write(node: Node, keys: int, rows: int, flags: str = "") -> None:
+    batches = max(1, rows // BATCH_ROWS)
+    node.bench(f"-workload batch -dist sequential -consistency all -keys {keys} -n {batches} -c 1 -pipeline 8 {flags}")
 
 
 @contextlib.contextmanager
 def start(options: Options, members: int, has_history: bool = True) -> Iterator[Node]:
     """Runs new nodes, and yields the first."""
-    ports = free_ports(members)
-    env = dict(os.environ) | {"HISTORY": "1h" if has_history else "off", "MEMORY_LIMIT": f"{MEMORY_LIMIT_MB}MB"}
-    peers = ",".join(f"{HOST}:{port}" for port in ports)
+    env = [f"HISTORY={'1h' if has_history else 'off'}", f"MEMORY_LIMIT={MEMORY_LIMIT_MB}MB"]
     with contextlib.ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.dir))).resolve()
-        nodes = []
-        for port in ports:
-            flags = f"-port {port} -listen {HOST} -dir {port} -cores 1"
-            flags += f" -advertise {HOST}:{port} -peers {peers}" if members > 1 else ""
-            process = stack.enter_context(running([options.program, *flags.split()], home / f"{port}.log", env))
-            nodes.append(Node(options.program, f"{HOST}:{port}", process))
-        for node in nodes:
-            node.get("/ready")
-            node.get("/scan?consistency=all")
-        yield nodes[0]
-        if nodes[0].metric("history_shortfall_seconds"):
+        folders = [new_folder(stack, options.dir)] * members
+        node = Launch(options.program, env=env).start_cluster(stack, folders).nodes[0]
+        yield node
+        if node.metrics()["history_shortfall_seconds"]:
             raise Failed("history has given way, because the disk is too full")
 
 
@@ -130,10 +76,10 @@ def compare(samples: Samples) -> None:
 
 @contextlib.contextmanager
 def cpu_measured(node: Node, figures: list[float]) -> Iterator[None]:
-    before = node.cpu_seconds()
+    before = cpu_seconds([node.process])
     yield
     wait_until_idle([node.process])
-    figures.append(node.cpu_seconds() - before)
+    figures.append(cpu_seconds([node.process]) - before)
 
 
 def overwrite(options: Options) -> None:
@@ -141,18 +87,18 @@ def overwrite(options: Options) -> None:
     samples: Samples = defaultdict(list)
     for has_history in options.turns():
         with start(options, 1, has_history) as node:
-            node.write(keys, keys)
+            write(node, keys, keys)
             # The compaction includes the rows that are still in memory.
             with cpu_measured(node, samples["CPU seconds of batches", has_history]):
-                node.write(keys, passes * keys)
+                write(node, keys, passes * keys)
                 node.run("compact")
-            stored = node.metric("history_bytes") if has_history else passes * node.metric("sstable_bytes")
+            stored = node.metrics()["history_bytes"] if has_history else passes * node.metrics()["sstable_bytes"]
             samples["MB of displaced rows", has_history].append(stored / 2**20)
-            node.write(keys, keys // 2)
+            write(node, keys, keys // 2)
             for workload, count in [("get", 400_000), ("scan", 20_000)]:
                 with cpu_measured(node, samples[f"CPU seconds of {workload}s", has_history]):
                     node.bench(f"-workload {workload} -keys {keys} -n {options.scaled(count)} -c 4 -pipeline 16")
-            samples[f"peak MB of {MEMORY_LIMIT_MB}", has_history].append(node.peak_mb())
+            samples[f"peak MB of {MEMORY_LIMIT_MB}", has_history].append(peak_memory_mib(node.process))
     compare(samples)
 
 
@@ -162,15 +108,16 @@ def past(options: Options) -> None:
     age_s = max(3, options.scaled(60))
     samples: Samples = defaultdict(list)
     with start(options, 3) as node, tempfile.TemporaryDirectory() as logs:
-        node.write(keys, keys)
+        write(node, keys, keys)
         writes = f"-workload put -consistency quorum -keys {keys} -rate {options.scaled(1000)} -z 1h"
-        with running(node.bench_command(writes), Path(logs) / "writes") as writer:
+        command = [node.client, "bench", "-cpus", "1", *writes.split(), node.address]
+        with running(command, Path(logs) / "writes") as writer:
             time.sleep(age_s + 1)
             for is_past in options.turns():
                 query = f"at=-{age_s}s" if is_past else "consistency=quorum"
                 for name, path in [("a GET", "/get?key={{key}}"), ("a scan of 100", "/scan?limit=100&start={{key}}")]:
-                    median_ms = node.bench(f"-keys {keys} -c 1 -z {max(300, options.scaled(1000))}ms", f"{path}&{query}")
-                    samples[f"ms for {name}, {age_s} s ago", is_past].append(median_ms)
+                    run = node.bench(f"-keys {keys} -c 1 -z {max(300, options.scaled(1000))}ms", f"{path}&{query}")
+                    samples[f"ms for {name}, {age_s} s ago", is_past].append(run.p50_ms)
             if writer.poll() is not None:
                 raise Failed("the writes have ended early")
     compare(samples)
@@ -187,27 +134,29 @@ def versions(options: Options) -> None:
         times_ms = []
         for _ in range(500):
             began = time.monotonic()
-            node.get(f"/kv/hot?at={random.randint(first_ms, last_ms)}")
+            node.request("GET", f"/kv/hot?at={random.randint(first_ms, last_ms)}")
             times_ms.append((time.monotonic() - began) * 1000)
         percentiles = statistics.quantiles(times_ms, n=100)
-        print(f"ms for a GET among {count} versions ({node.metric('history_bytes') / 2**20:.1f} MB): ", end="")
+        print(f"ms for a GET among {count} versions ({node.metrics()['history_bytes'] / 2**20:.1f} MB): ", end="")
         print(f"median {percentiles[49]:.2f}, p99 {percentiles[98]:.2f}, longest {max(times_ms):.2f}")
 
 
 def revert(options: Options) -> None:
     keys = options.scaled(1000) * BATCH_ROWS
     with start(options, 3) as node:
-        node.write(keys, keys)
-        rows, at = node.get("/scan?at=now")
+        write(node, keys, keys)
+        # A version names the time just after its write.
+        at = node.run("put -version marker written").strip()
+        rows = node.request("GET", "/scan")
         for mistake in ["overwritten", "deleted"]:
             if mistake == "deleted":
-                node.run("del -yes -prefix bench:")
+                node.run("del -yes -prefix bench: -timeout 60s")
             else:
-                node.write(keys, keys, "-value-size 99")
+                write(node, keys, keys, "-value-size 99")
             began = time.monotonic()
-            node.run(f"revert -prefix bench: -to {at}")
-            print(f"seconds to revert {len(json.loads(rows))} {mistake} keys: {time.monotonic() - began:.1f}")
-            if node.get("/scan?consistency=quorum")[0] != rows:
+            node.run(f"revert -prefix bench: -to {at} -timeout 60s")
+            print(f"seconds to revert {keys} {mistake} keys: {time.monotonic() - began:.1f}")
+            if node.request("GET", "/scan") != rows:
                 raise Failed("the reverted rows differ")
 
 

@@ -9,7 +9,6 @@ that is added, run on another core. The CPU times show what limits each step. It
 
 import argparse
 import contextlib
-import json
 import shutil
 import subprocess
 import sys
@@ -19,10 +18,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from cloud_volume.servers import Server
-from kvstore_nodes import wait_for_all_replicas
+from kvstore_nodes import Launch, Node
 from processes import (
     CLIENT_CORE,
+    HOST,
     SERVER_CORE,
     Failed,
     children_cpu_seconds,
@@ -33,19 +32,20 @@ from processes import (
     wait_until_idle,
 )
 from ycsb import VALUE_BYTES
-from ycsb_client import TIMEOUT_S, Client
+from ycsb_client import Client
 
-HOST = "127.0.0.1"
 SETTINGS = ["MEMORY_LIMIT=2GB"]
 # Even an idle member writes its clock once a second.
 QUIET_S = 0.5
 
 
-def start(program: str, home: Path, core: list[str], is_first: bool, stack: contextlib.ExitStack) -> Server:
+def start(program: str, home: Path, core: list[str], is_first: bool, stack: contextlib.ExitStack) -> Node:
     [port] = free_ports(1)
-    flags = f"-port {port} -listen {HOST} -advertise {HOST}:{port} -dir {port} -cores 1 -join".split()
     peers = ["-peers", f"{HOST}:{port}"] if is_first else []
-    return Server(["env", *SETTINGS, *core, program, *flags, *peers], port, home / f"{port}.log", stack)
+    flags = ["-advertise", f"{HOST}:{port}", "-join", *peers]
+    node = Launch(program, env=SETTINGS, launcher=core).node(stack, home / str(port), port, flags)
+    node.start()
+    return node
 
 
 def run(program: str, *words: str) -> None:
@@ -56,34 +56,34 @@ def run(program: str, *words: str) -> None:
         raise Failed(f"{words[0]} exited with {ended.returncode}: {ended.stderr[-300:].decode(errors='replace')}")
 
 
-def measure(name: str, servers: list[Server], work: Callable[[], object]) -> None:
+def measure(name: str, nodes: list[Node], work: Callable[[], object]) -> None:
     def cpu_times() -> list[float]:
-        return [children_cpu_seconds(), *(cpu_seconds([server.process]) for server in servers)]
+        return [children_cpu_seconds(), *(cpu_seconds([node.process]) for node in nodes)]
 
-    for server in servers:
-        wait_until_idle([server.process], QUIET_S)
+    for node in nodes:
+        wait_until_idle([node.process], QUIET_S)
     before, began = cpu_times(), time.monotonic()
     work()
     seconds = time.monotonic() - began
-    command, *nodes = (f"{after - earlier:.0f} s" for earlier, after in zip(before, cpu_times()))
-    print(f"{name}: {seconds:.0f} s; CPU time of the command {command}, of the nodes {', '.join(nodes)}", flush=True)
+    command, *used = (f"{after - earlier:.0f} s" for earlier, after in zip(before, cpu_times()))
+    print(f"{name}: {seconds:.0f} s; CPU time of the command {command}, of the nodes {', '.join(used)}", flush=True)
 
 
-def measure_start(node: Server) -> None:
+def measure_start(node: Node) -> None:
     wait_until_idle([node.process], QUIET_S)
-    metrics = json.loads(node.metrics())
+    metrics = node.metrics()
     print(f"tables: {metrics['sstable_bytes'] / 1e9:.1f} GB; peak memory: {peak_memory_mib(node.process):,.0f} MiB")
     node.stop()
     began = time.monotonic()
     node.start()
-    wait_for_all_replicas(node.port, TIMEOUT_S)
+    node.wait_for_all_replicas()
     print(f"start: {time.monotonic() - began:.1f} s; CPU time {cpu_seconds([node.process]):.1f} s", flush=True)
 
 
 def measure_all(program: str, home: Path, records: int, stack: contextlib.ExitStack) -> None:
     node = start(program, home, SERVER_CORE, True, stack)
-    url = f"{HOST}:{node.port}"
-    wait_for_all_replicas(node.port, TIMEOUT_S)
+    url = node.address
+    node.wait_for_all_replicas()
     measure("load", [node], Client(rust_program("ycsb", home), "http", [node.port], records, VALUE_BYTES).load)
     measure_start(node)
 
@@ -95,7 +95,7 @@ def measure_all(program: str, home: Path, records: int, stack: contextlib.ExitSt
     measure("export", [node], lambda: run(program, "export", url))
 
     new = start(program, home, CLIENT_CORE, False, stack)
-    measure("adding a member", [node, new], lambda: run(program, "cluster", "-at", url, "add", f"{HOST}:{new.port}"))
+    measure("adding a member", [node, new], lambda: run(program, "cluster", "-at", url, "add", new.address))
     measure("full repair", [node, new], lambda: run(program, "repair", url))
 
 

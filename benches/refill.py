@@ -13,7 +13,6 @@ the compactions that follow. The figures are medians.
 
 import argparse
 import contextlib
-import json
 import shutil
 import statistics
 import sys
@@ -23,11 +22,11 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from cloud_volume.servers import Server
 from cloud_volume.volume import COMMON, mounted
-from kvstore_nodes import wait_for_all_replicas
+from kvstore_nodes import Launch, Node, member_list
 from processes import (
     CLIENT_CORE,
+    HOST,
     SERVER_CORE,
     Failed,
     bytes_written,
@@ -38,11 +37,10 @@ from processes import (
     wait_until_idle,
 )
 from ycsb import VALUE_BYTES
-from ycsb_client import TIMEOUT_S, Client
+from ycsb_client import Client
 
-HOST = "127.0.0.1"
 # Anti-entropy would keep the members from being idle between the runs.
-SETTINGS = ["MEMORY_LIMIT=2GB", "REPAIR_INTERVAL=0s", "CLUSTER_CONSISTENCY=quorum", "KVSTORE_JOIN=true"]
+SETTINGS = ["MEMORY_LIMIT=2GB", "REPAIR_INTERVAL=0s", "KVSTORE_JOIN=true"]
 READ_PERCENT = 50
 # A member that has just started creates its log segments, which would decide the p99 of a short run.
 WARM_UP_S = 10
@@ -69,8 +67,8 @@ class Result:
         )
 
 
-class Cluster:
-    """The senders, and the member that is filled, which is the last one."""
+class Refill:
+    """One measurement. The last member is filled, and the others send."""
 
     def __init__(self, args: argparse.Namespace, folders: list[Path], ycsb: str) -> None:
         self.args = args
@@ -79,15 +77,15 @@ class Cluster:
         self.client = Client(ycsb, "http", self.ports[:-1], args.keys, VALUE_BYTES)
         self.sender, self.receiver = f"{HOST}:{self.ports[0]}", f"{HOST}:{self.ports[-1]}"
 
-    def start(self, program: Path, at: int, stack: contextlib.ExitStack) -> Server:
+    def start(self, program: Path, at: int, stack: contextlib.ExitStack) -> Node:
         port = self.ports[at]
         founders = self.ports[:1] if self.args.add else self.ports
-        peers = ",".join(f"{HOST}:{founder}" for founder in founders)
-        flags = f"-port {port} -listen {HOST} -advertise {HOST}:{port} -peers {peers} -dir {port} -cores 1"
         core = SERVER_CORE if port == self.ports[-1] else CLIENT_CORE
-        settings = [*SETTINGS, f"KVSTORE_SHARDS={self.args.shards}"]
-        command = ["env", *settings, *core, str(program.resolve()), *flags.split()]
-        return Server(command, port, self.folders[at] / f"{port}.log", stack)
+        launch = Launch(program, env=[*SETTINGS, f"KVSTORE_SHARDS={self.args.shards}"], launcher=core)
+        flags = ["-advertise", f"{HOST}:{port}", "-peers", member_list(founders)]
+        node = launch.node(stack, self.folders[at] / str(port), port, flags)
+        node.start()
+        return node
 
     def change(self, program: Path, *words: str) -> None:
         output_of([*CLIENT_CORE, str(program.resolve()), "cluster", "-at", self.sender, *words, self.receiver])
@@ -95,7 +93,7 @@ class Cluster:
     def load(self, program: Path) -> None:
         with contextlib.ExitStack() as stack:
             members = [self.start(program, at, stack) for at in range(1 if self.args.add else len(self.ports))]
-            wait_for_all_replicas(self.ports[0], TIMEOUT_S)
+            members[0].wait_for_all_replicas()
             self.client.load()
             for member in members:
                 wait_until_idle([member.process], QUIET_S)
@@ -112,7 +110,7 @@ class Cluster:
                 self.client.run(READ_PERCENT, f"{self.args.rate} uniform", WARM_UP_S)
             seconds, p99_ms, retries = self.time_change(program, has_clients)
             wait_until_idle([receiver.process], QUIET_S)
-            table_mb = json.loads(receiver.metrics())["sstable_bytes"] / 1e6
+            table_mb = receiver.metrics()["sstable_bytes"] / 1e6
             written_mb = bytes_written(receiver.process) / 1e6
             result = Result(seconds, table_mb, written_mb, peak_memory_mib(receiver.process), p99_ms, retries)
             if self.args.add:
@@ -141,20 +139,20 @@ def measure_all(args: argparse.Namespace, home: Path, stack: contextlib.ExitStac
     members = 2 if args.add else 3
     volume_mib = args.keys * VOLUME_BYTES_PER_KEY >> 20
     volumes = [stack.enter_context(mounted(volume_mib)) for _ in range(members) if args.volume]
-    cluster = Cluster(args, [volume.path for volume in volumes] or [home] * members, rust_program("ycsb", home))
+    refill = Refill(args, [volume.path for volume in volumes] or [home] * members, rust_program("ycsb", home))
     programs = [args.program, *([args.old] if args.old else [])]
-    cluster.load(programs[-1])
+    refill.load(programs[-1])
     for volume in volumes:
         volume.limit(COMMON)
     for row in [args.only] if args.only else ["idle", "clients"]:
-        rounds = [[cluster.fill(program, row == "clients") for program in programs] for _ in range(args.rounds)]
+        rounds = [[refill.fill(program, row == "clients") for program in programs] for _ in range(args.rounds)]
         medians = [Result(*map(statistics.median, zip(*map(astuple, results)))) for results in zip(*rounds)]
         for program, result in zip(programs, medians):
             print(f"{row}: {program}: {result}", flush=True)
         if args.old:
-            print(f"{row}: {medians[1].seconds / medians[0].seconds:.1f} times as fast (target: at least 3)")
+            print(f"{row}: {medians[1].seconds / medians[0].seconds:.1f} times as fast")
         if args.old and row == "clients":
-            print(f"{row}: {medians[0].p99_ms / medians[1].p99_ms:.2f} times the p99 (target: at most 1.25)")
+            print(f"{row}: {medians[0].p99_ms / medians[1].p99_ms:.2f} times the p99")
 
 
 def main() -> None:

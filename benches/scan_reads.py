@@ -26,12 +26,10 @@ from collections import defaultdict
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from cloud_volume.servers import Server
 from cloud_volume.volume import COMMON, Volume, can_mount, mounted
-from processes import cpu_seconds, exchange, free_ports, http_request, wait_until_idle
-from ycsb_client import TIMEOUT_S
+from kvstore_nodes import Launch, Node
+from processes import HOST, cpu_seconds, exchange, wait_until_idle
 
-HOST = "127.0.0.1"
 ORDERS_PER_CUSTOMER = 6
 VALUE_BYTES = 300
 BATCH_ROWS = 500
@@ -41,32 +39,25 @@ EXPORTS = 3
 VOLUME_MIB = 2048
 
 
-def start(program: Path, folder: Path, settings: str, flags: str, stack: contextlib.ExitStack) -> Server:
-    [port] = free_ports(1)
-    all_flags = f"-port {port} -listen {HOST} -dir {port} {flags}"
-    command = ["env", *settings.split(), str(program.resolve()), *all_flags.split()]
-    return Server(command, port, folder / f"{port}.log", stack)
-
-
-def load(server: Server, orders: range, customers: int, separator: str, rng: random.Random) -> None:
+def load(node: Node, orders: range, customers: int, separator: str, rng: random.Random) -> None:
     """Gives each order to a customer with an even number, and waits for the compactions."""
     for first in range(0, len(orders), BATCH_ROWS):
         items = []
         for order in orders[first : first + BATCH_ROWS]:
             key = f"orders/{2 * rng.randrange(customers):07}{separator}{order:010}"
             items.append({"key": key, "value": base64.b64encode(rng.randbytes(VALUE_BYTES * 3 // 4)).decode()})
-        http_request(server.port, "POST", "/batch", json.dumps({"items": items}).encode(), TIMEOUT_S)
-    wait_until_idle([server.process], quiet_s=1)
+        node.request("POST", "/batch", json.dumps({"items": items}).encode())
+    wait_until_idle([node.process], quiet_s=1)
 
 
-def reads_so_far(server: Server) -> tuple[int, int]:
+def reads_so_far(node: Node) -> tuple[int, int]:
     """Returns the number of reads for which requests have waited, and their bytes."""
-    metrics = json.loads(server.metrics())
+    metrics = node.metrics()
     return metrics["disk_read_operations"], metrics["disk_read_bytes"]
 
 
 def measure_orders(row: str, program: Path, home: Path, keys: int) -> None:
-    separator, group_flag = ("::", "-group-separator ::") if row == "groups" else ("/", "")
+    separator, groups = ("::", ["KEY_GROUP_SEPARATOR=::"]) if row == "groups" else ("/", [])
     customers = keys // ORDERS_PER_CUSTOMER
     rng = random.Random(1)
     # Each scan has what is added to an even number to get its customer, and further parameters.
@@ -74,18 +65,19 @@ def measure_orders(row: str, program: Path, home: Path, keys: int) -> None:
     reads: dict[str, int] = defaultdict(int)
     read_bytes: dict[str, int] = defaultdict(int)
     with contextlib.ExitStack() as stack:
-        server = start(program, home, "MEMTABLE_SIZE=64KB CACHE_SIZE=2MB", f"-cores 1 -shards 8 {group_flag}", stack)
+        env = ["MEMTABLE_SIZE=64KB", "CACHE_SIZE=2MB", "KVSTORE_SHARDS=8", *groups]
+        node = Launch(program, env=env).start_node(stack, home / "data")
         # The moments lie in the second half of the load.
         ends = [keys // 2 + keys * moment // (2 * MOMENTS) for moment in range(1, MOMENTS + 1)]
         for loaded, end in zip([0, *ends], ends):
-            load(server, range(loaded, end), customers, separator, rng)
+            load(node, range(loaded, end), customers, separator, rng)
             for name, (offset, parameters) in scans.items():
-                before = reads_so_far(server)
-                with contextlib.closing(http.client.HTTPConnection(HOST, server.port, TIMEOUT_S)) as connection:
+                before = reads_so_far(node)
+                with contextlib.closing(http.client.HTTPConnection(HOST, node.port, node.timeout_s)) as connection:
                     for _ in range(SCANS_PER_MOMENT):
                         prefix = f"orders/{2 * rng.randrange(customers) + offset:07}{separator}"
                         exchange(connection, "GET", f"/scan?prefix={prefix}{parameters}", None)
-                after = reads_so_far(server)
+                after = reads_so_far(node)
                 reads[name] += after[0] - before[0]
                 read_bytes[name] += after[1] - before[1]
     for name in scans:
@@ -96,19 +88,19 @@ def measure_orders(row: str, program: Path, home: Path, keys: int) -> None:
 def measure_export(row: str, program: Path, home: Path, keys: int) -> None:
     with contextlib.ExitStack() as stack:
         volume: Volume | None = stack.enter_context(mounted(VOLUME_MIB)) if row == "volume" else None
-        server = start(program, volume.path if volume else home, "CACHE_SIZE=8MB", "-cores 1", stack)
-        load(server, range(keys), keys // ORDERS_PER_CUSTOMER, "/", random.Random(1))
+        node = Launch(program, env=["CACHE_SIZE=8MB"]).start_node(stack, (volume.path if volume else home) / "data")
+        load(node, range(keys), keys // ORDERS_PER_CUSTOMER, "/", random.Random(1))
         if volume:
             volume.limit(COMMON)
-        table_bytes = json.loads(server.metrics())["sstable_bytes"]
-        before, cpu_before = reads_so_far(server), cpu_seconds([server.process])
+        table_bytes = node.metrics()["sstable_bytes"]
+        before, cpu_before = reads_so_far(node), cpu_seconds([node.process])
         times = []
         for _ in range(EXPORTS):
             began = time.monotonic()
-            export = [str(program.resolve()), "export", "-q", f"{HOST}:{server.port}"]
+            export = [node.client, "export", "-q", node.address]
             subprocess.run(export, stdout=subprocess.DEVNULL, check=True)
             times.append(time.monotonic() - began)
-        after, cpu = reads_so_far(server), (cpu_seconds([server.process]) - cpu_before) / EXPORTS
+        after, cpu = reads_so_far(node), (cpu_seconds([node.process]) - cpu_before) / EXPORTS
     reads, read_bytes = after[0] - before[0], after[1] - before[1]
     amount = f"{read_bytes / EXPORTS / table_bytes:.2f} times {table_bytes / 1e6:.0f} MB of tables"
     speed = f"{statistics.median(times):.1f} s, with {cpu:.1f} s of the node's CPU time"

@@ -2,16 +2,14 @@
 
 import math
 import time
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 
-from kvstore_nodes import wait_for_all_replicas
 from processes import output_of
 from results import say
 from ycsb import WORKLOADS
-from ycsb_client import TIMEOUT_S, Report
+from ycsb_client import Report
 
-from cloud_volume import soak
 from cloud_volume.servers import Setup, Store
 
 # The number of keys in a /mget of benches/ycsb.rs.
@@ -157,11 +155,11 @@ def compaction(store: Store) -> Figures:
 def restart(store: Store) -> Figures:
     warm_up(store)
     full_rate = store.client.run(100, "uniform", BASELINE_S).rate
-    (server,) = store.servers
+    (server,) = store.nodes
     server.stop()
     began = time.monotonic()
     server.start()
-    wait_for_all_replicas(server.port, TIMEOUT_S)
+    server.wait_for_all_replicas()
     start_s = time.monotonic() - began
     disk = DiskUse(store)
     seconds = store.settings.seconds
@@ -260,8 +258,6 @@ class Row:
     measure: Callable[[Store], Figures]
     setup: Setup
     has_kvrocks: bool = False
-    # The row fails if one of these figures of kvstore is higher.
-    bounds: Mapping[str, float] = field(default_factory=dict)
 
 
 LARGE_CACHE = Setup(500, env=("CACHE_SIZE=2GB",))
@@ -280,5 +276,4 @@ ROWS = {
     "load": Row(load, Setup(1500, memory_mb=512, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "load4g": Row(load, Setup(1500, memory_mb=4096, starts_empty=True, starts_limited=True), has_kvrocks=True),
     "burst": Row(burst, Setup(0, starts_empty=True, starts_limited=True)),
-    "soak": Row(soak.measure, soak.SETUP, bounds=soak.BOUNDS),
 }

@@ -8,10 +8,10 @@ from pathlib import Path
 import journal
 from origin import Origin
 from processes import Failed, peak_memory_mib
-from results import Results, at_most, print_table, say
+from results import Results, print_table, say
 
 from cloud_volume.rows import ROWS, saved_figure, saved_row
-from cloud_volume.servers import PEAK_RSS, on_volumes
+from cloud_volume.servers import on_volumes
 from cloud_volume.settings import Settings
 from cloud_volume.volume import Volume, mounted
 
@@ -32,17 +32,14 @@ def measure_row(settings: Settings, name: str, volumes: list[Volume], origin: Or
         began = time.monotonic()
         with results.measuring(system, [name]), on_volumes(settings, system, row.setup, volumes, name) as store:
             figures = row.measure(store)
-            figures.setdefault(PEAK_RSS, max(peak_memory_mib(server.process) for server in store.servers))
+            figures["peak RSS, MiB"] = max(peak_memory_mib(server.process) for server in store.servers)
             results.add_all(system, list(figures), list(figures.values()))
         say(f"done in {time.monotonic() - began:.0f} s")
     if settings.results and not results.failed:
         save(settings.results, name, results, origin)
     if targets := {figure: "" for _, figure in [*results.samples, *results.failed]}:
-        for figure, bound in row.bounds.items():
-            targets[figure] = at_most("kvstore", results.median("kvstore", figure), bound)
         print_table(name, results, systems, list(targets.items()))
-    is_within_bounds = all((results.median("kvstore", figure) or 0) <= bound for figure, bound in row.bounds.items())
-    return is_within_bounds and not results.failed
+    return not results.failed
 
 
 def measure(settings: Settings, origin: Origin) -> bool:

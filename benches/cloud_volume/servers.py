@@ -3,7 +3,6 @@
 import contextlib
 import json
 import shutil
-import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -11,30 +10,26 @@ from pathlib import Path
 
 import cgroup
 import kvrocks
-from kvstore_nodes import wait_for_all_replicas
+from kvstore_nodes import Launch, Node, member_list
 from processes import (
     IDLE_TIMEOUT_S,
     SERVER_CORE,
-    Failed,
+    Server,
     free_ports,
-    http_request,
     output_of,
     require,
-    running,
     rust_program,
     wait_until_idle,
-    wait_until_listening,
 )
 from results import say
 from ycsb import QUIET_S, VALUE_BYTES
-from ycsb_client import TIMEOUT_S, Client
+from ycsb_client import Client
 
 from cloud_volume.settings import Settings
 from cloud_volume.volume import UNLIMITED, Volume
 
 # A worker blocks while it waits for the disk, so a slow disk needs more of them.
 KVROCKS_SETTINGS = ["workers=32", "rocksdb.write_buffer_size=64"]
-PEAK_RSS = "peak RSS, MiB"
 
 
 @dataclass(frozen=True)
@@ -50,33 +45,6 @@ class Setup:
     starts_empty: bool = False
     # A node learns the latency of its disk from its start. Rows without a warm-up need no faster disk for that time.
     starts_limited: bool = False
-
-
-class Server:
-    """A process that can be restarted, and is killed when the stack closes."""
-
-    def __init__(self, command: list[str], port: int, log: Path, stack: contextlib.ExitStack) -> None:
-        self.command = command
-        self.port = port
-        self.log = log
-        self.stack = stack
-        self.start()
-
-    def start(self) -> None:
-        if self.log.exists():
-            self.log.replace(self.log.with_suffix(".previous.log"))
-        self.process = self.stack.enter_context(running(self.command, self.log))
-        wait_until_listening(self.process, self.port, self.log)
-
-    def stop(self) -> None:
-        self.process.terminate()
-        try:
-            self.process.wait(TIMEOUT_S)
-        except subprocess.TimeoutExpired as error:
-            raise Failed(f"the server did not stop within {TIMEOUT_S} s") from error
-
-    def metrics(self) -> bytes:
-        return http_request(self.port, "GET", "/metrics", None, TIMEOUT_S)
 
 
 @dataclass(frozen=True)
@@ -95,12 +63,13 @@ class Store:
     def is_kvrocks(self) -> bool:
         return self.program == "kvrocks"
 
-    def command_line(self, words: str) -> list[str]:
-        """Returns a command of kvstore with the addresses of all nodes."""
-        return [self.program, *words.split(), *(f"http://127.0.0.1:{server.port}" for server in self.servers)]
+    @property
+    def nodes(self) -> list[Node]:
+        return [server for server in self.servers if isinstance(server, Node)]
 
     def command(self, words: str) -> str:
-        return output_of(self.command_line(words))
+        """Runs a command of kvstore with the addresses of all nodes."""
+        return output_of([self.program, *words.split(), *(f"http://{node.address}" for node in self.nodes)])
 
     def load_cluster(self) -> None:
         """The directory of a member holds the addresses of its cluster, so no data set can be reused."""
@@ -125,7 +94,7 @@ class Store:
 
     def cache_misses(self) -> int:
         """Counts the disk reads of kvstore's requests, without those of its compactions."""
-        return sum(json.loads(server.metrics())["cache_misses"] for server in self.servers)
+        return sum(node.metrics()["cache_misses"] for node in self.nodes)
 
     def wait_until_healthy(self) -> None:
         """Waits as the manual says for an upgrade, which includes filling the caches."""
@@ -141,7 +110,7 @@ def started(settings: Settings, system: str, setup: Setup, folders: list[Path], 
     records = settings.scaled(setup.data_mb * 1_000_000 // setup.value_bytes)
     protocol = "resp" if system == "kvrocks" else "http"
     client = Client(rust_program("ycsb", settings.dir), protocol, ports, records, setup.value_bytes)
-    peers = ["-peers", ",".join(f"127.0.0.1:{port}" for port in ports)] if len(ports) > 1 else []
+    peers = ["-peers", member_list(ports)] if len(ports) > 1 else []
     affinity = SERVER_CORE if setup.cores == 1 else ["env", "KVSTORE_SHARED_CPUS=true"]
     with contextlib.ExitStack() as stack:
         servers = []
@@ -152,15 +121,16 @@ def started(settings: Settings, system: str, setup: Setup, folders: list[Path], 
                 assert setup.memory_mb, "the rows with Kvrocks limit its memory"
                 text = kvrocks.configuration(port, folder, setup.memory_mb, KVROCKS_SETTINGS + settings.kvrocks)
                 log.with_suffix(".conf").write_text(text)
-                command = [program, "-c", str(log.with_suffix(".conf"))]
+                command = [*launcher, *affinity, program, "-c", str(log.with_suffix(".conf"))]
+                servers.append(Server(command, port, log, stack))
             else:
-                flags = ["-port", str(port), "-dir", str(folder), "-cores", str(setup.cores), *peers]
-                command = ["env", *setup.env, *settings.env, program, *flags]
-            servers.append(Server([*launcher, *affinity, *command], port, log, stack))
-        if system != "kvrocks":
-            for port in ports:
-                wait_for_all_replicas(port, TIMEOUT_S)
-        yield Store(settings, program, servers, client, launcher)
+                launch = Launch(program, setup.cores, [*setup.env, *settings.env], [*launcher, *affinity])
+                servers.append(launch.node(stack, folder, port, peers, log))
+            servers[-1].start()
+        store = Store(settings, program, servers, client, launcher)
+        for node in store.nodes:
+            node.wait_for_all_replicas()
+        yield store
 
 
 def data_set(settings: Settings, system: str, setup: Setup) -> Path:
@@ -199,6 +169,5 @@ def on_volumes(settings: Settings, system: str, setup: Setup, volumes: list[Volu
             # A start may flush what it has recovered from its log, and then compact.
             volumes[0].wait_until_idle()
         yield replace(store, volumes=volumes)
-        if not store.is_kvrocks:
-            for server in store.servers:
-                server.log.with_suffix(".json").write_bytes(server.metrics())
+        for node in store.nodes:
+            node.log.with_suffix(".json").write_text(json.dumps(node.metrics()))

@@ -61,7 +61,7 @@ def parse(rows: list[str], words: list[str]) -> Settings:
     parser = argparse.ArgumentParser(usage="%(prog)s [flags]; -help lists them", add_help=False)
     add = parser.add_argument
     add("-help", "--help", "-h", action="help", help=argparse.SUPPRESS)
-    add("-only", metavar="ROW,..", help=f"any of {', '.join(rows)}; all but soak by default")
+    add("-only", metavar="ROW,..", help=f"any of {', '.join(rows)}; all by default")
     add("-systems", metavar="NAME,..", help="any of kvstore, old and kvrocks; all by default")
     add("-bin", metavar="PATH", type=program, default="target/release/kvstore", help="the kvstore to measure")
     add("-old", metavar="PATH", type=program, default="", help="a second kvstore, measured beside the first")
@@ -80,6 +80,6 @@ def parse(rows: list[str], words: list[str]) -> Settings:
     flags = parser.parse_args(words)
     systems = ["kvstore", "old", "kvrocks"] if flags.old else ["kvstore", "kvrocks"]
     flags.systems = selected(parser, "-systems", flags.systems, systems)
-    flags.only = selected(parser, "-only", flags.only, rows) if flags.only else [row for row in rows if row != "soak"]
+    flags.only = selected(parser, "-only", flags.only, rows)
     flags.dir = flags.dir.resolve()
     return Settings(**vars(flags), flags=changed_flags(parser, flags))

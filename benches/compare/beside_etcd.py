@@ -11,17 +11,14 @@ import json
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent.parent))
-
 import etcd
 import relay
-from members import HOST, start_members
+from kvstore_nodes import Launch, member_list, new_folder
 from origin import describe, version_of
 from processes import (
     CLIENT_CORE,
@@ -43,8 +40,6 @@ MEMBERS, KEYS, LINK_MS = 3, 20_000, 1
 # The relay is slow, so distant members are filled with fewer keys.
 DISTANT_KEYS = 2000
 GOPATH = "/usr/share/gocode"
-# This is the default since 0.18.0.
-LINEARIZABLE = "CLUSTER_CONSISTENCY=quorum"
 # A run fails if it takes this much longer than it should.
 TIMEOUT_S = 60
 ONE, ETCD = "kvstore at `one`", "etcd"
@@ -127,31 +122,24 @@ def build_load() -> str:
     return str(load)
 
 
-def start_kvstore(path: str, home: Path, delay_ms: float | None, stack: ExitStack) -> System:
-    if delay_ms is None:
-        members = start_members(Path(path), [home] * MEMBERS, LINEARIZABLE, stack, SERVER_CORE)
-        system = System([it.process for it in members], [it.port for it in members])
-    else:
-        cluster = stack.enter_context(relay.kvstore_cluster(path, [home] * MEMBERS, launcher=SERVER_CORE))
-        cluster.relay.delay(delay_ms)
-        system = System(cluster.nodes, cluster.ports)
-    keep_active(system.ports[0], stack)
-    return system
+def start_kvstore(path: str, parent: Path, delay_ms: float | None, stack: ExitStack) -> System:
+    folders = [new_folder(stack, parent)] * MEMBERS
+    cluster = Launch(path, launcher=SERVER_CORE).start_cluster(stack, folders, relayed=delay_ms is not None)
+    if delay_ms is not None:
+        cluster.delay(delay_ms)
+    keep_active(cluster.ports[0], stack)
+    return System(cluster.processes, cluster.ports)
 
 
 def start_systems(plan: Plan, delay_ms: float | None, stack: ExitStack) -> dict[str, System]:
     """Starts a cluster of each system. With a delay, its members reach each other through a relay."""
-
-    def new_home() -> Path:
-        return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=plan.dir)))
-
-    systems = {name: start_kvstore(path, new_home(), delay_ms, stack) for name, path in plan.builds.items()}
-    return systems | {ETCD: System(*etcd.start_members(new_home(), MEMBERS, delay_ms, stack), ["-etcd"])}
+    systems = {name: start_kvstore(path, plan.dir, delay_ms, stack) for name, path in plan.builds.items()}
+    etcd_members = etcd.start_members(new_folder(stack, plan.dir), MEMBERS, delay_ms, stack)
+    return systems | {ETCD: System(*etcd_members, ["-etcd"])}
 
 
 def run_load(load: str, system: System, plan: Plan, flags: str) -> str:
-    members = ",".join(f"{HOST}:{port}" for port in system.ports)
-    command = [load, f"-members={members}", f"-keys={plan.keys}", *system.flags, *flags.split()]
+    command = [load, f"-members={member_list(system.ports)}", f"-keys={plan.keys}", *system.flags, *flags.split()]
     return output_of(["timeout", f"{plan.seconds + TIMEOUT_S}", *CLIENT_CORE, *command])
 
 

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from processes import Failed, Process, Skipped, output_of
+from processes import Failed, Skipped, output_of
 
 V1_GROUP = re.compile(r"^\d+:memory:(.*)$", re.MULTILINE)
 
@@ -44,13 +44,3 @@ def systemd_scope(mib: int) -> list[str]:
     if limit != str(mib << 20):
         raise Skipped("systemd-run has not applied the memory limit")
     return launcher
-
-
-def peak_mib(process: Process) -> float:
-    """Returns the most memory that the group of a process has used. With cgroup v2, this needs Linux 5.19."""
-    groups = Path(f"/proc/{process.pid}/cgroup").read_text()
-    if v1_group := V1_GROUP.search(groups):
-        file = f"/sys/fs/cgroup/memory{v1_group[1]}/memory.max_usage_in_bytes"
-    else:
-        file = f"/sys/fs/cgroup{groups.partition('0::')[2].strip()}/memory.peak"
-    return int(Path(file).read_text()) / (1 << 20)

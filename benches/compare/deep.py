@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 import kvrocks
-import kvstore_nodes
+from kvstore_nodes import Node, on_server_core
 from processes import Skipped, exchange, rust_program, wait_until_idle
 from results import Results, print_table, say
 from settings import Settings
@@ -43,7 +43,7 @@ SPACE = [f"tables ÷ live data during uniform overwrites: {figure}" for figure i
 
 # Kvrocks gets the default memtable of kvstore. The cache is small, so that scans are cold.
 KVROCKS_MEMTABLES = ["rocksdb.write_buffer_size=64", "rocksdb.max_write_buffer_number=4"]
-LAUNCHER = ["env", "CACHE_SIZE=64MB"]
+SMALL_CACHE = ["CACHE_SIZE=64MB"]
 SCANS, SCAN_ROWS = 500, 20
 EMPTY_PUTS, LARGE_PUTS = "empty store: PUTs/s", "large store: PUTs/s"
 LARGE_DATA = "large store: data, MB"
@@ -64,7 +64,7 @@ FIGURES = {
 class Writer:
     """Writes values that do not compress to one node."""
 
-    def __init__(self, node: kvstore_nodes.Cluster, connection: http.client.HTTPConnection) -> None:
+    def __init__(self, node: Node, connection: http.client.HTTPConnection) -> None:
         self.node = node
         self.connection = connection
         self.values = [base64.b64encode(random.randbytes(VALUE_BYTES * 3 // 4)).decode() for _ in range(10_000)]
@@ -91,13 +91,13 @@ class Writer:
             while (metrics := self.metrics())["l0_files"] > L0_FILES_MAX:
                 time.sleep(0.005)
             self.table_bytes.append(metrics["sstable_bytes"])
-        wait_until_idle(self.node.processes, QUIET_S)
+        wait_until_idle([self.node.process], QUIET_S)
         return (self.written_bytes() - before) / (len(keys) * (KEY_BYTES + VALUE_BYTES))
 
 
 @contextlib.contextmanager
 def new_writer(settings: Settings, program: str) -> Iterator[Writer]:
-    with kvstore_nodes.cluster(settings, program, launcher=["env", f"MEMTABLE_SIZE={BYTES_MEMTABLE_KB}KB"]) as node:
+    with on_server_core(settings, program, env=[f"MEMTABLE_SIZE={BYTES_MEMTABLE_KB}KB"]) as [node]:
         connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=settings.timeout)
         with contextlib.closing(connection):
             yield Writer(node, connection)
@@ -147,11 +147,11 @@ def large_store_figures(settings: Settings, protocol: str, port: int) -> list[fl
     return [settings.deep_mb, load_rate, puts.rate, puts.max_ms]
 
 
-def scan_misses(node: kvstore_nodes.Cluster) -> float:
+def scan_misses(node: Node) -> float:
     def misses() -> int:
-        return int(json.loads(node.request("GET", "/metrics"))["cache_misses"])
+        return int(node.metrics()["cache_misses"])
 
-    wait_until_idle(node.processes, QUIET_S)
+    wait_until_idle([node.process], QUIET_S)
     before = misses()
     for _ in range(SCANS):
         node.request("GET", f"/scan?start=user{random.getrandbits(64):016x}&limit={SCAN_ROWS}")
@@ -161,8 +161,8 @@ def scan_misses(node: kvstore_nodes.Cluster) -> float:
 def measure_empty_stores(settings: Settings, results: Results) -> None:
     for _ in range(settings.rounds):
         for name, program in settings.builds().items():
-            cluster = kvstore_nodes.cluster(settings, program, launcher=LAUNCHER)
-            with results.measuring(name, [EMPTY_PUTS]), cluster as node:
+            cluster = on_server_core(settings, program, env=SMALL_CACHE)
+            with results.measuring(name, [EMPTY_PUTS]), cluster as [node]:
                 results.add(name, EMPTY_PUTS, empty_store_rate(settings, "http", node.port))
         with results.measuring("kvrocks", [EMPTY_PUTS]), kvrocks.server(settings, []) as server:
             results.add("kvrocks", EMPTY_PUTS, empty_store_rate(settings, "resp", server.port))
@@ -171,8 +171,8 @@ def measure_empty_stores(settings: Settings, results: Results) -> None:
 def measure_large_stores(settings: Settings, results: Results) -> None:
     for name, program in settings.builds().items():
         say(f"loading {settings.deep_mb} MB into {name}")
-        cluster = kvstore_nodes.cluster(settings, program, launcher=LAUNCHER)
-        with results.measuring(name, [*LARGE_STORE, SCAN_MISSES]), cluster as node:
+        cluster = on_server_core(settings, program, env=SMALL_CACHE)
+        with results.measuring(name, [*LARGE_STORE, SCAN_MISSES]), cluster as [node]:
             results.add_all(name, LARGE_STORE, large_store_figures(settings, "http", node.port))
             results.add(name, SCAN_MISSES, scan_misses(node))
     say(f"loading {settings.deep_mb} MB into kvrocks")

@@ -4,8 +4,8 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
-from processes import SERVER_CORE, Failed, Process, free_ports, running, wait_until_listening
-from relay import HOST, Relay
+from processes import HOST, SERVER_CORE, Failed, Process, free_ports, running, wait_until_listening
+from relay import Relay
 
 
 def start_members(home: Path, count: int, delay_ms: float | None, stack: ExitStack) -> tuple[list[Process], list[int]]:

@@ -26,7 +26,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from processes import Failed, Process, free_ports, output_of, running, wait_until_listening
+from kvstore_nodes import Launch
+from processes import Failed, Process, free_ports, output_of
 
 KEYS = 10_000
 VALUE = "v" * 100
@@ -148,14 +149,13 @@ def cluster(program: Path, ports: Sequence[int], cores: int, folder: Path) -> It
     if len(ports) > 1:
         peers = ",".join(f"localhost:{port}" for port in ports)
         settings += [f"KVSTORE_PEERS={peers}", "CLUSTER_WRITE_QUORUM=2", "CLUSTER_READ_QUORUM=2"]
+    launch = Launch(program, cores, settings, ["valgrind", "--tool=callgrind"])
     with contextlib.ExitStack() as stack:
         nodes = []
         for port in ports:
-            log = folder / f"{port}.log"
-            flags = ["-port", str(port), "-dir", str(port), "-cores", str(cores)]
-            command = ["env", *settings, "valgrind", "--tool=callgrind", str(program), *flags]
-            nodes.append(stack.enter_context(running(command, log)))
-            wait_until_listening(nodes[-1], port, log)
+            member = launch.node(stack, folder / str(port), port)
+            member.start()
+            nodes.append(member.process)
         for port in ports:
             wait_until_healthy(port)
         for node in nodes:

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-import kvstore_nodes
 import valkey
+from kvstore_nodes import on_server_core
 from processes import SERVER_CORE, Failed, Process, bytes_written, last_line, running, wait_until_idle
 from results import Results, at_least, at_most, print_table, say
 from settings import Settings
@@ -54,15 +54,15 @@ def written_when_idle(process: Process) -> int:
 
 
 def write_kvstore(program: str, settings: Settings, load: Load) -> tuple[float, int]:
-    with kvstore_nodes.cluster(settings, program, launcher=["env", f"MEMTABLE_SIZE={settings.memtable_mb}MB"]) as node:
+    with on_server_core(settings, program, env=[f"MEMTABLE_SIZE={settings.memtable_mb}MB"]) as [node]:
         # A new node preallocates files, which is no cost of the values.
-        wait_until_idle(node.processes)
-        at_start = bytes_written(node.processes[0])
+        wait_until_idle([node.process])
+        at_start = bytes_written(node.process)
         run = node.bench(
             f"-workload put -keys {KEYS} -key-format bench:{{seq:10}} -value-size {load.value_bytes}"
             f" -c {load.writers} -n {load.writes(settings)}"
         )
-        return run.requests_per_s, written_when_idle(node.processes[0]) - at_start
+        return run.requests_per_s, written_when_idle(node.process) - at_start
 
 
 def write_valkey(name: str, settings: Settings, load: Load) -> tuple[float, int]:

@@ -8,8 +8,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-import kvstore_nodes
 import valkey
+from kvstore_nodes import Node, on_server_core
 from processes import Failed, Process, wait_until_idle
 from results import Results, Run, at_least, at_most, print_table, say
 from settings import Settings
@@ -32,11 +32,11 @@ def figures(bulk: str) -> list[str]:
 
 @dataclass(frozen=True)
 class KvstoreClients:
-    node: kvstore_nodes.Cluster
+    node: Node
     seconds: int
 
     def processes(self) -> list[Process]:
-        return self.node.processes
+        return [self.node.process]
 
     def load(self) -> None:
         self.node.bench(f"-workload get -keys {KEYS} -load -n 1")
@@ -55,7 +55,7 @@ class KvstoreClients:
     def longest_get_ms(self) -> float:
         """Sends one batch of the greatest size with keys in random order, and GETs until it is answered."""
         items = [{"key": f"largest:{n:08}", "value": "v" * 100} for n in random.sample(range(KEYS), BATCH_ITEMS_MAX)]
-        connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=self.node.settings.timeout)
+        connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=self.node.timeout_s)
         longest = 0.0
         with contextlib.closing(connection), ThreadPoolExecutor() as pool:
             batch = pool.submit(self.node.request, "POST", "/batch", json.dumps({"items": items}).encode())
@@ -131,9 +131,8 @@ def start_servers(settings: Settings, results: Results, stack: contextlib.ExitSt
         with results.measuring(server, ALONE + [figure for bulk in BULK.values() for figure in figures(bulk)]):
             clients: Clients
             if program := settings.builds().get(server):
-                clients = KvstoreClients(
-                    stack.enter_context(kvstore_nodes.cluster(settings, program)), settings.seconds
-                )
+                [node] = stack.enter_context(on_server_core(settings, program))
+                clients = KvstoreClients(node, settings.seconds)
             else:
                 clients = ValkeyClients(stack.enter_context(valkey.server(settings, server)), settings.seconds)
             clients.load()

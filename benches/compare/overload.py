@@ -12,20 +12,17 @@ import ctypes
 import json
 import resource
 import secrets
-import shutil
 import sys
-import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent))
 
 from cloud_volume.volume import COMMON, UNLIMITED, Volume, can_mount, mounted
-from kvstore_nodes import EXIT_FAILED
-from processes import CLIENT_CORE, SERVER_CORE, Failed, free_ports, output_of, running, wait_until_listening
-from relay import kvstore_cluster
+from kvstore_nodes import EXIT_FAILED, Launch, new_folder
+from processes import CLIENT_CORE, SERVER_CORE, Failed, output_of
 from results import exit_code, markdown_table, rounded, say
 from settings import program
 
@@ -62,22 +59,6 @@ ROWS = {
 }
 
 
-@contextlib.contextmanager
-def nodes(kvstore: str, row: Row, folder: Path) -> Iterator[list[str]]:
-    """Runs the nodes of a row in `folder`, and yields their URLs."""
-    with contextlib.ExitStack() as stack:
-        if row.members > 1:
-            cluster = stack.enter_context(kvstore_cluster(kvstore, [folder] * row.members, ["CACHE_SIZE=2MB"]))
-            cluster.relay.delay(0 if row.has_data else ROUND_TRIP_MS)
-            ports = cluster.ports
-        else:
-            ports = free_ports(1)
-            log = folder / "log"
-            command = ["env", "CACHE_SIZE=2MB", *SERVER_CORE, kvstore, *f"-port {ports[0]} -dir data -cores 1".split()]
-            wait_until_listening(stack.enter_context(running(command, log)), ports[0], log)
-        yield [f"http://127.0.0.1:{port}" for port in ports]
-
-
 def offer(client: str, row: Row, urls: Sequence[str], rate: int, timeout_s: float, seconds: int) -> str:
     """Returns the answers a second, and the share that was given up, from three timeouts plus 2 s onwards."""
     if row.rate * timeout_s > CONNECTIONS_MAX * 3 / 4:
@@ -96,9 +77,13 @@ def measure(kvstore: str, row: Row, volume: Volume, flags: argparse.Namespace) -
     client = flags.programs[0]
     cells = []
     with contextlib.ExitStack() as stack:
-        folder = Path(tempfile.mkdtemp(dir=volume.path if row.has_data or row.members == 1 else None))
-        stack.callback(shutil.rmtree, folder)
-        urls = stack.enter_context(nodes(kvstore, row, folder))
+        is_single = row.members == 1
+        folder = new_folder(stack, volume.path if row.has_data or is_single else None)
+        launch = Launch(kvstore, env=["CACHE_SIZE=2MB"], launcher=SERVER_CORE if is_single else [])
+        cluster = launch.start_cluster(stack, [folder] * row.members, relayed=not is_single)
+        if not is_single:
+            cluster.delay(0 if row.has_data else ROUND_TRIP_MS)
+        urls = [f"http://{node.address}" for node in cluster.nodes]
         if row.has_data:
             volume.limit(UNLIMITED)
             output_of([client, "bench", *f"-workload get -load -n 1 -consistency all {DATA}".split(), *urls])

@@ -8,14 +8,16 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+HOST = "127.0.0.1"
 SERVER_CORE = ["taskset", "-c", "0"]
 CLIENT_CORE = ["taskset", "-c", "1"]
 BOTH_CORES = ["taskset", "-c", "0,1"]
 START_TIMEOUT_S = 30
+STOP_TIMEOUT_S = 120
 IDLE_TIMEOUT_S = 600
 
 Process = subprocess.Popen[bytes]
@@ -41,15 +43,15 @@ def find_installed_tools() -> None:
 
 def free_ports(count: int) -> list[int]:
     with contextlib.ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        listeners = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
         return [listener.getsockname()[1] for listener in listeners]
 
 
 @contextlib.contextmanager
-def running(command: Sequence[str], log: Path, env: Mapping[str, str] | None = None) -> Iterator[Process]:
+def running(command: Sequence[str], log: Path) -> Iterator[Process]:
     """Runs a command in the directory of its log, and kills it at the end of the block."""
     with log.open("wb") as output:
-        process = subprocess.Popen(command, stdout=output, stderr=output, cwd=log.parent, env=env)
+        process = subprocess.Popen(command, stdout=output, stderr=output, cwd=log.parent)
     try:
         yield process
     finally:
@@ -65,15 +67,46 @@ def last_line(log: Path) -> str:
 def wait_until_listening(process: Process, port: int, log: Path) -> None:
     deadline = time.monotonic() + START_TIMEOUT_S
     while process.poll() is None and time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+        with contextlib.suppress(ConnectionRefusedError), socket.create_connection((HOST, port)):
             return
         time.sleep(0.05)
     raise Failed(f"the server did not start: {last_line(log)}")
 
 
+class Server:
+    """A process that listens on a port. It can be restarted, and is killed when the stack closes."""
+
+    def __init__(self, command: list[str], port: int, log: Path, stack: contextlib.ExitStack) -> None:
+        self.command = command
+        self.port = port
+        self.log = log
+        self.stack = stack
+
+    def spawn(self, *flags: str) -> None:
+        """Starts the process with these further flags, and does not wait for it."""
+        if self.log.exists():
+            self.log.replace(self.log.with_suffix(".previous.log"))
+        self.process = self.stack.enter_context(running([*self.command, *flags], self.log))
+
+    def start(self) -> None:
+        self.spawn()
+        wait_until_listening(self.process, self.port, self.log)
+
+    def stop(self) -> None:
+        self.process.terminate()
+        try:
+            self.process.wait(STOP_TIMEOUT_S)
+        except subprocess.TimeoutExpired as error:
+            raise Failed(f"the server did not stop within {STOP_TIMEOUT_S} s") from error
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
 def http_request(port: int, method: str, path: str, body: bytes | None, timeout_s: int) -> bytes:
     """Returns the body of a response with the status 200."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=timeout_s)) as connection:
         return exchange(connection, method, path, body)
 
 

@@ -3,19 +3,15 @@
 import asyncio
 import collections
 import contextlib
-import json
 import multiprocessing
 import selectors
 import socket
 import statistics
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from pathlib import Path
 
-from processes import START_TIMEOUT_S, Failed, Process, free_ports, http_request, running, wait_until_listening
+from processes import HOST, START_TIMEOUT_S, Failed, free_ports
 
-HOST = "127.0.0.1"
 NOBODY, EVERYBODY = -1, -2
 END_OF_HEAD = b"\r\n\r\n"
 READ_BYTES = 1 << 18
@@ -31,10 +27,10 @@ class Relay:
         self.distant = multiprocessing.RawValue("i", NOBODY)
         self.one_way_s = multiprocessing.RawValue("d", 0)
 
-    def delay(self, round_trip_ms: float, member: int = EVERYBODY) -> None:
-        """Delays the links to and from a member, and no others."""
+    def delay(self, round_trip_ms: float, member: int | None = None) -> None:
+        """Delays the links to and from a member, and no others. Without a member, it delays all."""
         self.one_way_s.value = round_trip_ms / 2e3
-        self.distant.value = member
+        self.distant.value = EVERYBODY if member is None else member
 
     async def copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends: set[int]) -> None:
         loop = asyncio.get_running_loop()
@@ -116,51 +112,3 @@ def delay_for(round_trip_ms: float) -> float:
     """Returns the delay with which a round trip through an idle relay takes this long."""
     overhead_ms = measured_round_trip_ms(round_trip_ms) - round_trip_ms
     return max(0, round_trip_ms - overhead_ms)
-
-
-@dataclass(frozen=True)
-class Cluster:
-    """Running members, their ports for clients, and the relay between them."""
-
-    nodes: list[Process]
-    ports: list[int]
-    relay: Relay
-
-
-def wait_until_healthy(port: int) -> None:
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with contextlib.suppress(Failed):
-            if json.loads(http_request(port, "GET", "/health", None, START_TIMEOUT_S))["status"] == "ok":
-                return
-        time.sleep(0.1)
-    raise Failed(f"the node on port {port} does not reach its peers")
-
-
-@contextlib.contextmanager
-def kvstore_cluster(
-    program: str, folders: Sequence[Path], env: Sequence[str] = (), launcher: Sequence[str] = ()
-) -> Iterator[Cluster]:
-    """Runs a node with W = R = 2 below each folder. `env` has further settings, each as NAME=VALUE."""
-    free = free_ports(2 * len(folders))
-    ports, names = free[::2], sorted(free[1::2])
-    peers = ",".join(f"{HOST}:{name}" for name in names)
-    with contextlib.ExitStack() as stack:
-        cluster = Cluster([], ports, stack.enter_context(Relay(ports, names).running()))
-        for port, name, folder in zip(ports, names, folders):
-            flags = f"-port {port} -listen {HOST} -advertise {HOST}:{name} -peers {peers} -dir {port} -cores 1"
-            command = [
-                "env",
-                "CLUSTER_WRITE_QUORUM=2",
-                "CLUSTER_READ_QUORUM=2",
-                *env,
-                *launcher,
-                program,
-                *flags.split(),
-            ]
-            log = folder / f"{port}.log"
-            cluster.nodes.append(stack.enter_context(running(command, log)))
-            wait_until_listening(cluster.nodes[-1], port, log)
-        for port in ports:
-            wait_until_healthy(port)
-        yield cluster

@@ -20,11 +20,11 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parent.parent))
 
-import kvstore_nodes
 from cloud_volume.volume import COMMON, mounted
+from kvstore_nodes import Cluster, Launch, bench
 from origin import machine, version_of
-from processes import Failed, exchange, output_of
-from relay import HOST, Cluster, delay_for, kvstore_cluster, measured_round_trip_ms
+from processes import HOST, Failed, exchange, output_of
+from relay import delay_for, measured_round_trip_ms
 from results import Results, Run, exit_code, markdown_table, rounded, say
 from servers import VALUE
 from settings import positive, program
@@ -147,7 +147,7 @@ class System:
     def bench(self, flags: Sequence[str], target: str, failed_percent_max: int = 0) -> Run:
         words = ["-cpus", "1", *([] if "-c" in flags else ["-c", str(CLIENTS)]), *flags]
         urls = [f"http://{HOST}:{port}{target}" for port in self.cluster.ports]
-        return kvstore_nodes.bench([self.settings.bin], TIMEOUT_S, words + urls, failed_percent_max)
+        return bench([self.settings.bin], TIMEOUT_S, words + urls, failed_percent_max)
 
     def repeat(self, request: Request, *flags: str, failed_percent_max: int = 0) -> Run:
         same = request.numbered(0)
@@ -158,7 +158,7 @@ class System:
         """Ends with a round trip of LINK_MS, which the other measurements need."""
         times = []
         for delay_ms in (LONG_MS, SHORT_MS, self.link_delay_ms):
-            self.cluster.relay.delay(delay_ms)
+            self.cluster.delay(delay_ms)
             times.append(mean_ms())
         long, short, on_link = times
         self.add(row, ROUND_TRIPS, round((long - short) / (LONG_MS - SHORT_MS), 1))
@@ -166,7 +166,7 @@ class System:
 
     def measure_requests(self) -> None:
         # These create the keys, and let the members adapt to the delay.
-        self.cluster.relay.delay(LONG_MS)
+        self.cluster.delay(LONG_MS)
         times_by_key(self.cluster.ports[0], REQUESTS[WRITE_TWO])
         self.request_ms(REQUESTS[PUT])
         for row, request in REQUESTS.items():
@@ -218,12 +218,12 @@ def measure_system(settings: Settings, name: str, results: Results, link_delay_m
         for volume in volumes:
             volume.limit(COMMON)
         folders = [volume.path for volume in volumes]
-        cluster = kvstore_cluster(settings.programs[name], folders)
-        system = System(name, settings, stack.enter_context(cluster), results, link_delay_ms)
+        cluster = Launch(settings.programs[name]).start_cluster(stack, folders, relayed=True)
+        system = System(name, settings, cluster, results, link_delay_ms)
         if not settings.only_transactions:
             system.measure_requests()
             system.measure_export()
-        system.cluster.relay.delay(link_delay_ms)
+        system.cluster.delay(link_delay_ms)
         system.measure_transfers()
         system.measure_popular_keys()
 

@@ -21,14 +21,14 @@ import socket
 import statistics
 import struct
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from processes import Failed, free_ports, http_request, running, wait_until_listening
+from kvstore_nodes import Launch, new_folder
+from processes import Failed
 from results import Results, markdown_table, rounded
 from settings import Settings
 
@@ -166,17 +166,15 @@ def take_turn(ports: Sequence[int], workload: Workload, rounds: Sequence[bytes],
 @contextlib.contextmanager
 def nodes(program: Path, home: Path, setup: Sequence[Sequence[int]]) -> Iterator[list[int]]:
     """Runs nodes that each hold all keys, with their data below `home`, and yields their ports."""
-    ports = free_ports(len(setup))
     with contextlib.ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="scaling.", dir=home)))
-        for port, cpus in zip(ports, setup, strict=True):
-            log = folder / f"{port}.log"
-            flags = ["-port", str(port), "-dir", str(port), "-cores", str(len(cpus))]
-            command = ["taskset", "-c", ",".join(map(str, cpus)), str(program), *flags]
-            wait_until_listening(stack.enter_context(running(command, log)), port, log)
+        ports = []
+        for cpus in setup:
+            launch = Launch(program, len(cpus), launcher=["taskset", "-c", ",".join(map(str, cpus))])
+            node = launch.start_node(stack, new_folder(stack, home) / "data")
             for first in range(0, KEYS, 1000):
                 items = [{"key": key(number), "value": VALUE} for number in range(first, first + 1000)]
-                http_request(port, "POST", "/batch", json.dumps({"items": items}).encode(), TIMEOUT_S)
+                node.request("POST", "/batch", json.dumps({"items": items}).encode())
+            ports.append(node.port)
         yield ports
 
 

@@ -5,8 +5,8 @@ import json
 import time
 from dataclasses import dataclass
 
-import kvstore_nodes
 import valkey
+from kvstore_nodes import Node, on_server_core
 from processes import Failed, wait_until_idle
 from results import Results, at_most, print_table, say
 from settings import Settings
@@ -49,7 +49,7 @@ class Queue:
     settings: Settings
     results: Results
     server: str
-    cluster: kvstore_nodes.Cluster
+    members: list[Node]
     deleted_at: float = 0.0
 
     def prepare(self) -> None:
@@ -57,7 +57,7 @@ class Queue:
         jobs, deleted = self.settings.jobs, deleted_jobs(self.settings)
         newest = range(jobs - 1, jobs - 1 - NEWEST_ROWS, -1)
         self.write(jobs, f'"value":"{"v" * 100}"')
-        wait_until_idle(self.cluster.processes)
+        wait_until_idle([node.process for node in self.members])
         self.measure({BEFORE: ("", range(1)), FORWARD: ("", range(NEWEST_ROWS)), REVERSE: ("&reverse=true", newest)})
         self.write(deleted, '"delete":true')
         self.deleted_at = time.monotonic()
@@ -66,7 +66,7 @@ class Queue:
         self.measure({FORWARD_DELETED: forward, REVERSE_DELETED: ("&reverse=true", newest)})
 
     def measure_later(self) -> None:
-        nodes, deleted = len(self.cluster.processes), deleted_jobs(self.settings)
+        nodes, deleted = len(self.members), deleted_jobs(self.settings)
         if LATER in wanted_figures(self.settings, nodes):
             time.sleep(max(0.0, self.deleted_at + self.settings.wait - time.monotonic()))
             self.results.add(self.server, named(AGE, nodes), time.monotonic() - self.deleted_at)
@@ -77,18 +77,18 @@ class Queue:
         for first in range(0, count, BATCH_ITEMS):
             numbers = range(first, min(first + BATCH_ITEMS, count))
             items = ",".join(f'{{"key":"{key(number)}",{field}}}' for number in numbers)
-            self.cluster.request("POST", "/batch?consistency=all", f'{{"items":[{items}]}}'.encode())
+            self.members[0].request("POST", "/batch?consistency=all", f'{{"items":[{items}]}}'.encode())
 
     def measure(self, scans: dict[str, tuple[str, range]]) -> None:
         """Measures scans in turns. Each is given by its extra parameters and the jobs that it must return."""
-        nodes, paths = len(self.cluster.processes), {}
+        nodes, paths = len(self.members), {}
         for figure, (parameters, jobs) in scans.items():
             if figure not in wanted_figures(self.settings, nodes):
                 continue
             name, path = named(figure, nodes), f"/scan?prefix=job:&limit={len(jobs)}&consistency=quorum{parameters}"
             with self.results.measuring(self.server, [name]):
                 began = time.monotonic()
-                body = self.cluster.request("GET", path)
+                body = self.members[0].request("GET", path)
                 took = time.monotonic() - began
                 if list(json.loads(body)) != [key(number) for number in jobs]:
                     raise Failed(f"{path} returned the wrong rows")
@@ -99,7 +99,7 @@ class Queue:
         for _ in range(self.settings.rounds):
             for name, path in paths.items():
                 with self.results.measuring(self.server, [name]):
-                    run = self.cluster.bench(f"-c 1 -z {self.settings.seconds}s", path)
+                    run = self.members[0].bench(f"-c 1 -z {self.settings.seconds}s", path)
                     self.results.add(self.server, name, run.p50_ms)
 
 
@@ -150,8 +150,8 @@ def run(settings: Settings, results: Results) -> None:
             for nodes in sizes:
                 say(f"scans: {server}, {nodes} node(s)")
                 with results.measuring(server, [named(figure, nodes) for figure in wanted_figures(settings, nodes)]):
-                    cluster = stack.enter_context(kvstore_nodes.cluster(settings, program, nodes))
-                    queue = Queue(settings, results, server, cluster)
+                    members = stack.enter_context(on_server_core(settings, program, nodes))
+                    queue = Queue(settings, results, server, members)
                     queue.prepare()
                     queues.append(queue)
         for queue in queues:

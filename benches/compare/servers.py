@@ -1,15 +1,15 @@
 """The servers of the rows in rows.py. Each store starts with the same number of keys and size of values."""
 
 import json
-import tempfile
 import threading
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-import kvstore_nodes
 import valkey
+from kvstore_nodes import Launch, new_folder
 from processes import (
+    BOTH_CORES,
     SERVER_CORE,
     Failed,
     Process,
@@ -42,10 +42,6 @@ class Started:
     processes: list[Process]
     ports: list[int]
     key_format: str = KEY_FORMAT
-
-
-def new_folder(settings: Settings, stack: ExitStack) -> Path:
-    return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=settings.dir)))
 
 
 def start_on_server_core(command: list[str], port: int, home: Path, stack: ExitStack) -> Started:
@@ -101,24 +97,26 @@ class Kvstore:
     needs_io_uring: bool = False
 
     def start(self, settings: Settings, stack: ExitStack) -> Started:
-        launcher = ["env", *self.env]
+        env = list(self.env)
         if self.tls:
             pem, key = certificate(settings)
-            launcher += ["TLS_MODE=offer", f"TLS_CA_FILE={pem}", f"TLS_CERT_FILE={pem}", f"TLS_KEY_FILE={key}"]
-        program = settings.builds()[self.build]
-        cluster = stack.enter_context(kvstore_nodes.cluster(settings, program, self.nodes, self.cores, launcher))
-        if self.needs_io_uring and json.loads(cluster.request("GET", "/metrics")).get("io_uring") != 1:
+            env += ["TLS_MODE=offer", f"TLS_CA_FILE={pem}", f"TLS_CERT_FILE={pem}", f"TLS_KEY_FILE={key}"]
+        cpus = SERVER_CORE if self.cores == 1 else BOTH_CORES
+        launch = Launch(settings.builds()[self.build], self.cores, env, cpus, settings.bin, settings.timeout)
+        cluster = launch.start_cluster(stack, [new_folder(stack, settings.dir)] * self.nodes)
+        node = cluster.nodes[0]
+        if self.needs_io_uring and node.metrics().get("io_uring") != 1:
             raise Skipped("io_uring cannot be used")
         keys = f"-keys {KEYS} -key-format {self.key_format}"
         if self.in_tables:
             each_key = f"{keys} -n {KEYS} -dist sequential -pipeline 16"
-            cluster.bench(f"{each_key} -m PUT -d {VALUE}", "/kv/{{key}}")
-            output_of([settings.bin, "compact", "-q", f"127.0.0.1:{cluster.port}"])
+            node.bench(f"{each_key} -m PUT -d {VALUE}", "/kv/{{key}}")
+            node.run("compact -q")
             # Reading fills the block cache.
-            cluster.bench(each_key, "/kv/{{key}}")
+            node.bench(each_key, "/kv/{{key}}")
         else:
-            cluster.bench(f"{keys} -workload get -load -n 1 -consistency all")
-            keep_active(cluster.port, stack)
+            node.bench(f"{keys} -workload get -load -n 1 -consistency all")
+            keep_active(node.port, stack)
         return Started(cluster.processes, cluster.ports, self.key_format)
 
 
@@ -143,7 +141,7 @@ class Nginx:
 
     def start(self, settings: Settings, stack: ExitStack) -> Started:
         require("nginx")
-        home = new_folder(settings, stack)
+        home = new_folder(stack, settings.dir)
         (port,) = free_ports(1)
         listen = f"listen 127.0.0.1:{port} backlog=4096"
         if self.tls:
@@ -168,7 +166,7 @@ class Bare:
     def start(self, settings: Settings, stack: ExitStack) -> Started:
         program = settings.bare or rust_program("bare", settings.dir)
         (port,) = free_ports(1)
-        return start_on_server_core([program, str(port)], port, new_folder(settings, stack), stack)
+        return start_on_server_core([program, str(port)], port, new_folder(stack, settings.dir), stack)
 
 
 @dataclass(frozen=True)

@@ -18,20 +18,11 @@ import tempfile
 import time
 import uuid
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
-from instructions import Connection, get, post, wait_until_healthy
-from processes import (
-    CLIENT_CORE,
-    SERVER_CORE,
-    Process,
-    free_ports,
-    output_of,
-    running,
-    wait_until_idle,
-    wait_until_listening,
-)
+from instructions import Connection
+from kvstore_nodes import Launch, Node
+from processes import CLIENT_CORE, SERVER_CORE, cpu_seconds, output_of, peak_memory_mib, running, wait_until_idle
 
 MIB = 1 << 20
 SETTINGS = ["off", "lz4"]
@@ -45,43 +36,20 @@ STARTS = 3
 WORDS = "order parcel invoice delivery customer please before after door call leave office morning return gift"
 
 
-@dataclass
-class Node:
-    program: str
-    process: Process
-    port: int
+def bytes_read(node: Node) -> int:
+    return int(Path(f"/proc/{node.process.pid}/io").read_text().partition("read_bytes:")[2].split()[0])
 
-    def run(self, command: str, *flags: str) -> str:
-        return output_of([self.program, command, *flags, f"http://127.0.0.1:{self.port}"])
 
-    def bench(self, flags: str) -> None:
-        output_of([self.program, "bench", "-quiet", "-cpus", "1", *flags.split(), f"http://127.0.0.1:{self.port}"])
-
-    def metric(self, name: str) -> int:
-        return int(json.loads(Connection(self.port).request(get("/metrics")))[name])
-
-    def proc_field(self, file: str, name: str) -> int:
-        return int(Path(f"/proc/{self.process.pid}/{file}").read_text().partition(f"{name}:")[2].split()[0])
-
-    def cpu_ns(self) -> int:
-        threads = Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
-        return sum(int(path.read_text().split()[0]) for path in threads)
-
-    def cpu_us_per_get(self, keys: int, seed: int) -> float:
-        before = self.cpu_ns()
-        self.bench(f"-workload get -keys {keys} -n {GETS} -c 64 -seed {seed}")
-        return (self.cpu_ns() - before) / GETS / 1000
+def cpu_us_per_get(node: Node, keys: int, seed: int) -> float:
+    before = cpu_seconds([node.process])
+    node.bench(f"-workload get -keys {keys} -n {GETS} -c 64 -seed {seed}")
+    return 1e6 * (cpu_seconds([node.process]) - before) / GETS
 
 
 @contextlib.contextmanager
-def start(program: str, folder: Path, prefix: Sequence[str]) -> Iterator[Node]:
-    """Runs a node on one core. `prefix` has its settings, and perhaps a program that runs it."""
-    folder.mkdir(exist_ok=True)
-    [port], log = free_ports(1), folder / "output.log"
-    with running(["env", *prefix, program, "-port", str(port), "-dir", "data", "-cores", "1"], log) as process:
-        wait_until_listening(process, port, log)
-        wait_until_healthy(port)
-        yield Node(program, process, port)
+def start(program: str, data: Path, env: Sequence[str], launcher: Sequence[str] = ()) -> Iterator[Node]:
+    with contextlib.ExitStack() as stack:
+        yield Launch(program, env=env, launcher=launcher).start_node(stack, data)
 
 
 def document(rng: random.Random) -> str:
@@ -117,19 +85,19 @@ def documents(program: str, folder: Path) -> None:
         for node in nodes:
             for first in range(0, DOCUMENTS, 1000):
                 items = [{"key": key, "value": value} for key, value in rows[first : first + 1000]]
-                Connection(node.port).request(post("/batch", json.dumps({"items": items})))
-            node.run("compact", "-q")
-        rounds = [[node.cpu_us_per_get(DOCUMENTS, seed) for node in nodes] for seed in range(GET_ROUNDS)]
+                node.request("POST", "/batch", json.dumps({"items": items}).encode())
+            node.run("compact -q")
+        rounds = [[cpu_us_per_get(node, DOCUMENTS, seed) for node in nodes] for seed in range(GET_ROUNDS)]
         for setting, node, times in zip(SETTINGS, nodes, zip(*rounds, strict=True), strict=True):
             cpu = f"{statistics.median(times):.1f} µs of CPU per GET ({min(times):.1f} to {max(times):.1f})"
-            print(f"{setting}: {node.metric('sstable_bytes') / MIB:.1f} MiB, {cpu}")
+            print(f"{setting}: {node.metrics()['sstable_bytes'] / MIB:.1f} MiB, {cpu}")
 
 
 def puts(program: str, folder: Path) -> None:
     for setting in SETTINGS:
         rng = random.Random(1)
-        prefix = [f"COMPRESSION={setting}", "MEMTABLE_SIZE=4MB", "IO_BACKEND=epoll", "valgrind", "--tool=callgrind"]
-        with start(program, folder / setting, prefix) as node:
+        env = [f"COMPRESSION={setting}", "MEMTABLE_SIZE=4MB", "IO_BACKEND=epoll"]
+        with start(program, folder / setting, env, ["valgrind", "--tool=callgrind"]) as node:
             connection = Connection(node.port)
             for _ in range(PUTS // 64):
                 heads = [
@@ -140,51 +108,50 @@ def puts(program: str, folder: Path) -> None:
                 for _ in heads:
                     connection.answer()
             wait_until_idle([node.process], quiet_s=1)
-            compactions = node.metric("compactions")
-            node.process.terminate()
-            node.process.wait()
-        [count] = re.findall(r"Collected : (\d+)", (folder / setting / "output.log").read_text())
+            compactions = node.metrics()["compactions"]
+            node.stop()
+        [count] = re.findall(r"Collected : (\d+)", node.log.read_text())
         print(f"{setting}: {int(count) // PUTS} instructions per PUT of 650 random bytes, {compactions} compactions")
 
 
 def report_memory(node: Node, keys: int, when: str) -> None:
     wait_until_idle([node.process], quiet_s=1)
-    read_before = node.proc_field("io", "read_bytes")
-    cpu_us = node.cpu_us_per_get(keys, seed=1000)
-    read_bytes = (node.proc_field("io", "read_bytes") - read_before) // GETS
+    read_before = bytes_read(node)
+    cpu_us = cpu_us_per_get(node, keys, seed=1000)
+    read_bytes = (bytes_read(node) - read_before) // GETS
     tables, pinned, unpinned = (
-        node.metric(name) // MIB for name in ["sstable_bytes", "index_bytes", "unpinned_index_bytes"]
+        node.metrics()[name] // MIB for name in ["sstable_bytes", "index_bytes", "unpinned_index_bytes"]
     )
     print(
-        f"{keys} keys {when}: peak {node.proc_field('status', 'VmHWM') >> 10} MiB; {node.metric('sstables')} tables of "
+        f"{keys} keys {when}: peak {peak_memory_mib(node.process):.0f} MiB; {node.metrics()['sstables']} tables of "
         f"{tables} MiB, {pinned} pinned, {unpinned} not; a GET reads {read_bytes} bytes in {cpu_us:.0f} µs of CPU"
     )
 
 
 def memory(program: str, folder: Path) -> None:
-    with start(program, folder, ["MEMORY_LIMIT=96MB"]) as node:
+    with start(program, folder / "data", ["MEMORY_LIMIT=96MB"]) as node:
         # Random overwrites follow the load, so that the levels overlap.
         node.bench(f"-workload batch -keys {MEMORY_KEYS} -load -batch-size 1000 -n 1000 -c 4 -t 0")
         report_memory(node, MEMORY_KEYS, "after the load")
-    with start(program, folder, ["MEMORY_LIMIT=96MB"]) as node:
+    with start(program, folder / "data", ["MEMORY_LIMIT=96MB"]) as node:
         report_memory(node, MEMORY_KEYS, "after a restart")
         print(node.run("status"), end="")
 
 
 def many(program: str, folder: Path) -> None:
-    with start(program, folder, []) as node:
+    with start(program, folder / "data", []) as node:
         node.bench(f"-workload batch {MANY_DATA} -load -n 1 -t 0")
-    small_tables = ["MEMTABLE_SIZE=64KB", *SERVER_CORE]
-    with start(program, folder, small_tables) as node:
-        node.run("compact", "-q")
+    small_tables = ["MEMTABLE_SIZE=64KB"]
+    with start(program, folder / "data", small_tables, SERVER_CORE) as node:
+        node.run("compact -q")
     start_times = []
     for _ in range(STARTS):
         began = time.monotonic()
-        with start(program, folder, small_tables):
+        with start(program, folder / "data", small_tables, SERVER_CORE):
             start_times.append(time.monotonic() - began)
-    with start(program, folder, small_tables) as node:
-        print(f"{node.metric('sstables')} tables: a start takes {statistics.median(start_times):.1f} s")
-        bench = [*CLIENT_CORE, program, "bench", "-o", "json", "-z", "30s", *MANY_DATA.split(), f"127.0.0.1:{node.port}"]
+    with start(program, folder / "data", small_tables, SERVER_CORE) as node:
+        print(f"{node.metrics()['sstables']} tables: a start takes {statistics.median(start_times):.1f} s")
+        bench = [*CLIENT_CORE, program, "bench", "-o", "json", "-z", "30s", *MANY_DATA.split(), node.address]
         with running([*bench, "-workload", "put", "-rate", "2000"], folder / "puts.log"):
             waits = json.loads(output_of([*bench, "-workload", "get", "-rate", "1000"]))["totals"]["response"]
         p99, p999, longest = (waits[name] / 1e6 for name in ["p99_ns", "p999_ns", "max_ns"])

@@ -1,7 +1,6 @@
 """The rows ycsbload, ycsba, ycsbb, ycsbc and ycsbp99: more data than memory, beside Kvrocks."""
 
 import contextlib
-import json
 import os
 import signal
 import statistics
@@ -12,7 +11,7 @@ from dataclasses import dataclass
 
 import cgroup
 import kvrocks
-import kvstore_nodes
+from kvstore_nodes import Node, on_server_core
 from processes import (
     Process,
     Skipped,
@@ -94,7 +93,7 @@ class Store:
     settings: Settings
     process: Process
     protocol: str
-    server: kvstore_nodes.Cluster | kvrocks.Server
+    server: Node | kvrocks.Server
 
     @property
     def records(self) -> int:
@@ -127,7 +126,7 @@ class Store:
     def compactions(self) -> int:
         if isinstance(self.server, kvrocks.Server):
             return int(self.server.statistic("compaction_count"))
-        return int(json.loads(self.server.request("GET", "/metrics"))["compactions"])
+        return int(self.server.metrics()["compactions"])
 
     def at_full_speed(self, workload: Workload, seed: int) -> Turn:
         compactions_before = self.compactions()
@@ -179,8 +178,8 @@ class Store:
 def start(settings: Settings, name: str, stack: contextlib.ExitStack) -> Store:
     launcher = stack.enter_context(cgroup.memory_limit(settings.memory_mb))
     if program := settings.builds().get(name):
-        node = stack.enter_context(kvstore_nodes.cluster(settings, program, launcher=launcher))
-        return Store(settings, node.processes[0], "http", node)
+        [node] = stack.enter_context(on_server_core(settings, program, launcher=launcher))
+        return Store(settings, node.process, "http", node)
     server = stack.enter_context(kvrocks.server(settings, launcher))
     return Store(settings, server.process, "resp", server)
 

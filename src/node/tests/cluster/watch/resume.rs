@@ -58,7 +58,6 @@ impl TestCluster {
     }
 }
 
-/// `benches/watch.py -resume` does the same with real processes and a million keys.
 #[test]
 fn only_the_changes_are_sent_through_any_node_after_crashes_compactions_and_a_day() {
     let cluster = with_replication_factor(0, 2);
