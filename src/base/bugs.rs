@@ -311,6 +311,8 @@ pub(crate) enum Bug {
     OwnReplicaIgnored,
     /// One peer confirms a fast write, however many replicas there are.
     OnePeerConfirmsForAll,
+    /// A fast write asks a peer that has not been heard for a moment.
+    QuietPeerAsked,
     /// The version of a fast commit is not the next one after that of its pending record.
     BallotFitsBelowFastCommit,
     /// A fast commit takes its version from the clock.

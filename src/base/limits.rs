@@ -47,6 +47,9 @@ pub(crate) const WAITING_PER_KEY_MAX: usize = 256;
 /// An increment gets 503 if this many requests are queued for its key. Increments share rounds, so they do not count
 /// towards `WAITING_PER_KEY_MAX`.
 pub(crate) const INCREMENTS_PER_KEY_MAX: usize = 4096;
+/// The maximum number of requests that one core holds back for their proposers. Further ones get 503. They are released
+/// together, and a link takes no more than this at once.
+pub(crate) const HELD_FOR_PROPOSERS_MAX: usize = PEER_REQUESTS_MAX;
 /// The maximum number of keys of one shard that have an open Paxos promise. Beyond it, the replica counts as busy.
 pub(crate) const PROMISES_OPEN_MAX: usize = 4096;
 /// The maximum payload of a table block that is compressed, which takes about one time quantum. Longer payloads are

@@ -46,7 +46,6 @@ pub(crate) mod clock;
 pub(crate) mod digest;
 pub(crate) mod epoch;
 pub(crate) mod epoch_rpc;
-pub(crate) mod failure_detector;
 pub(crate) mod hints;
 pub(crate) mod latency;
 pub(crate) mod live_merge;
@@ -59,6 +58,7 @@ pub(crate) mod read;
 pub(crate) mod rebalance;
 pub(crate) mod ring;
 pub(crate) mod scan_plan;
+pub(crate) mod standing;
 pub(crate) mod transaction;
 pub(crate) mod trusted_clock;
 pub(crate) mod vote;
@@ -76,10 +76,10 @@ pub(crate) fn majority(replica_count: u16) -> u16 {
     replica_count / 2 + 1
 }
 
-/// The liveness of a member, according to this core's failure detector.
+/// The part of a member's [`standing::Standing`] that operators see, and that can be known without reading the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) enum PeerState {
-    /// The member is responding.
+    /// The member is Responsive, Quiet or Silent.
     #[default]
     Up,
     /// The member has been silent for a while. It is still sent requests, but other replicas are preferred.

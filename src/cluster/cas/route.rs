@@ -5,7 +5,7 @@
 //! date, or differ from what others know. Any route is safe. But a write has an unknown outcome if its proposer never
 //! answers, or if a second proposer hides its effect.
 //!
-//! 1. Nothing is forwarded to a replica that is quiet. The request is held until that replica answers or is suspect.
+//! 1. Nothing is forwarded to a quiet or silent replica. The request is held until it answers or is suspect.
 //! 2. A replica that has stood in for an absent one finishes its round of a key before it gives that key back.
 //! 3. It relays the requests of members that have not noticed the return.
 //! 4. A node that was absent offers each request to the later replicas first, because one may still stand in for it.
@@ -14,8 +14,8 @@
 use std::time::Duration;
 
 use crate::base::member::NodeId;
-use crate::cluster::failure_detector::SUSPECT_AFTER;
 use crate::cluster::latency::proposer::{Candidate, Proposer, choose, choose_for_forwarded};
+use crate::cluster::standing::SUSPECT_AFTER;
 
 /// What decides the route of a request, apart from the key's replicas.
 #[derive(Clone, Copy, Debug)]
@@ -47,13 +47,14 @@ pub(crate) enum Route {
 pub(crate) fn route(replicas: &[Candidate], situation: Situation) -> Route {
     let Situation { me, sender, from, has_round, since_absence } = situation;
     if since_absence.is_some_and(|since| since < SUSPECT_AFTER)
-        && let Some(at) = replicas.iter().position(|replica| !replica.is_up)
+        && let Some(at) = replicas.iter().position(|replica| !replica.standing.may_propose())
     {
         return Route::AwaitReplica(at);
     }
     let own = replicas.iter().position(|replica| replica.node == me);
     let has_returned = |proposer| matches!(proposer, Proposer::Peer(at) if own > Some(at) && replicas[at].was_absent);
-    let forward = |at: usize, route| if replicas[at].is_quiet { Route::AwaitReplica(at) } else { route };
+    let forward =
+        |at: usize, route| if replicas[at].standing.may_be_relied_on() { route } else { Route::AwaitReplica(at) };
     let chosen = choose(replicas, me, from);
     if has_round && has_returned(chosen) {
         return Route::AwaitRound;
@@ -71,7 +72,7 @@ pub(crate) fn route(replicas: &[Candidate], situation: Situation) -> Route {
         (Proposer::Successor(at), _) => forward(at, Route::ForwardToSuccessor(at)),
         (Proposer::Local, None) => Route::Propose,
         (Proposer::Local, Some(own)) => {
-            let later = (from.max(own + 1)..replicas.len()).find(|at| replicas[*at].is_up);
+            let later = (from.max(own + 1)..replicas.len()).find(|at| replicas[*at].standing.may_propose());
             later.map_or(Route::Propose, |at| forward(at, Route::Forward(at)))
         }
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::cluster::failure_detector::PING_INTERVAL;
+use crate::cluster::standing::PING_INTERVAL;
 
 /// Two round trips differ if one is longer by this much, and by an eighth.
 const STEP_MIN: Duration = Duration::from_millis(25);

@@ -20,6 +20,7 @@ use std::time::Duration;
 use self::base_round_trip::BaseRoundTrip;
 use self::estimate::{Estimate, MARGIN};
 use self::hedge::{Budget, Tail};
+use super::standing::{Pace, quiet_after};
 use super::{PeerState, Target};
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, nanos};
@@ -28,11 +29,6 @@ use crate::base::time::{Instant, nanos};
 const WINDOW: Duration = Duration::from_millis(100);
 /// The minimum time between two reads that ask all replicas in order to measure them.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The silence after which a peer is quiet, in addition to `QUIET_ROUND_TRIPS`. From a round trip of 90 ms on, the
-/// regular pings keep a peer from being quiet, so that an additional one is sent only where it is cheap.
-const QUIET_AFTER: Duration = Duration::from_millis(150);
-const QUIET_ROUND_TRIPS: u32 = 4;
 
 /// A kind of request whose response time is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +135,7 @@ impl Latencies {
     /// A very late pong shows that the peer has stalled. The requests that have waited meanwhile say nothing about
     /// later ones, and must not delay the hedge that the silence of another peer needs.
     fn on_pong(&mut self, now: Instant, node: NodeId, took: Duration) {
-        let has_stalled = took >= self.quiet_after(node);
+        let has_stalled = took >= quiet_after(self.usual_round_trip(node));
         let peer = &mut self.peers[node.index()];
         peer.base_round_trip.on_pong(now, took);
         if has_stalled {
@@ -226,17 +222,24 @@ impl Latencies {
         self.peers[node.index()].slowness
     }
 
-    /// True if the peer has been slow for long enough to justify a change of proposers. During such a change, two
-    /// proposers may preempt each other.
-    pub(crate) fn is_persistently_slow(&self, node: NodeId) -> bool {
-        let estimates = &self.peers[node.index()].estimates;
-        estimates.iter().any(Estimate::is_persistently_slow)
+    /// Returns the pace of a peer. It follows [`Latencies::slowness`] only after seconds, because two proposers may
+    /// preempt each other while it changes.
+    pub(crate) fn pace(&self, node: NodeId) -> Pace {
+        let [round_trip, read, write] = &self.peers[node.index()].estimates;
+        if round_trip.is_persistently_slow() {
+            Pace::Distant
+        } else if read.is_persistently_slow() || write.is_persistently_slow() {
+            Pace::SlowDisk
+        } else {
+            Pace::Usual
+        }
     }
 
-    /// True if the peer is persistently slow even for requests that need no disk.
-    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
-        let [round_trip, ..] = &self.peers[node.index()].estimates;
-        round_trip.is_persistently_slow()
+    /// True if a watch should leave this member for a nearer one. That costs a whole state, which a delay that is too
+    /// small to be reported to the operator is not worth.
+    pub(crate) fn is_worth_leaving(&self, node: NodeId) -> bool {
+        let peer = &self.peers[node.index()];
+        peer.is_in_other_zone || self.pace(node) != Pace::Usual && peer.slow_latency() >= Some(REPORTED_SLOW_MIN)
     }
 
     pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
@@ -249,10 +252,10 @@ impl Latencies {
         round_trip.shortest()
     }
 
-    /// Returns the silence after which it is doubtful whether a peer still answers.
-    pub(crate) fn quiet_after(&self, node: NodeId) -> Duration {
+    /// Returns the mean round trip to a peer in its fastest recent window, or zero if there is none.
+    pub(crate) fn usual_round_trip(&self, node: NodeId) -> Duration {
         let [round_trip, ..] = &self.peers[node.index()].estimates;
-        QUIET_AFTER + QUIET_ROUND_TRIPS * round_trip.lowest().unwrap_or_default()
+        round_trip.lowest().unwrap_or_default()
     }
 
     /// Returns the report on each node, in the order of [`NodeId`].

@@ -17,24 +17,19 @@ use crate::base::hash::Map;
 use crate::base::member::NodeId;
 use crate::base::slices::SLICES;
 use crate::base::time::Instant;
+use crate::cluster::standing::{PING_INTERVAL, Pace, Standing};
 
 /// How long a peer counts as a successor after it has last served a request as one.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum time between two searches for the successor of one order of replicas.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One replica of a key, as this core sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
     pub node: NodeId,
-    pub is_up: bool,
-    pub is_slow: bool,
-    /// True if it is slow even for requests that need no disk.
-    pub is_distant: bool,
+    pub standing: Standing,
+    pub pace: Pace,
     /// True if the replica has recently confirmed that it proposes in place of this node.
     pub is_successor: bool,
-    /// True if nothing has been received from the replica for a moment.
-    pub is_quiet: bool,
     /// True if the replica has lately been silent for so long that some members may still pass it over.
     pub was_absent: bool,
 }
@@ -56,20 +51,10 @@ pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Propose
     if replicas.iter().take(from).any(|replica| replica.node == me) {
         return Proposer::Local;
     }
-    let is_fast = |replica: &Candidate| replica.is_up && !replica.is_slow;
-    let is_near = |replica: &Candidate| replica.is_up && !replica.is_distant;
-    let skips_slow = 2 * replicas.iter().filter(|replica| is_fast(replica)).count() > replicas.len();
-    let skips_distant = 2 * replicas.iter().filter(|replica| is_near(replica)).count() > replicas.len();
-    let is_usable = |replica: &Candidate| {
-        if skips_slow {
-            is_fast(replica)
-        } else if skips_distant {
-            is_near(replica)
-        } else {
-            replica.is_up
-        }
-    };
-    let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, replica)| is_usable(replica));
+    let keeps_up = |replica: &Candidate, pace: Pace| replica.standing.may_propose() && replica.pace <= pace;
+    let has_majority = |pace| 2 * replicas.iter().filter(|replica| keeps_up(replica, pace)).count() > replicas.len();
+    let pace = [Pace::Usual, Pace::SlowDisk].into_iter().find(|pace| has_majority(*pace)).unwrap_or(Pace::Distant);
+    let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, replica)| keeps_up(replica, pace));
     match usable.next() {
         Some((at, first)) if first.node != me => Proposer::Peer(at),
         _ => {
@@ -128,7 +113,7 @@ impl Successors {
         }
     }
 
-    /// Returns true, at most once per interval, if this node may ask its peers whether they have taken over.
+    /// Returns true, at most once per `PING_INTERVAL`, if this node may ask its peers whether they have taken over.
     pub(crate) fn take_search(&mut self, order: ReplicaOrder, now: Instant) -> bool {
         // One placement has at most one order for each slice, so any further orders are left from earlier epochs.
         if self.0.len() > SLICES {
@@ -137,7 +122,7 @@ impl Successors {
         let succession = self.0.entry(order).or_default();
         let is_due = now >= succession.next_search;
         if is_due {
-            succession.next_search = now + SEARCH_INTERVAL;
+            succession.next_search = now + PING_INTERVAL;
         }
         is_due
     }
@@ -156,11 +141,17 @@ pub(crate) mod tests {
     pub(crate) fn replicas(list: &str) -> Vec<Candidate> {
         let candidate = |word: &str| Candidate {
             node: NodeId(word[..1].parse().expect("a digit")),
-            is_up: !word.contains('!'),
-            is_slow: word.contains(['s', 'd']),
-            is_distant: word.contains('d'),
+            standing: match word {
+                _ if word.contains('!') => Standing::Suspect,
+                _ if word.contains('q') => Standing::Quiet,
+                _ => Standing::Responsive,
+            },
+            pace: match word {
+                _ if word.contains('d') => Pace::Distant,
+                _ if word.contains('s') => Pace::SlowDisk,
+                _ => Pace::Usual,
+            },
             is_successor: word.contains('+'),
-            is_quiet: word.contains('q'),
             was_absent: word.contains('a'),
         };
         list.split(',').map(candidate).collect()
@@ -220,13 +211,13 @@ pub(crate) mod tests {
         assert_eq!(successors.get(order, start), Some(node));
         assert_eq!(successors.get(other, start), None);
         assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), None);
-        successors.confirm(order, node, start + SEARCH_INTERVAL);
+        successors.confirm(order, node, start + PING_INTERVAL);
         assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), Some(node));
         successors.remove(order, node);
         assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), None);
         assert!(successors.take_search(order, start) && !successors.take_search(order, start));
         assert!(successors.take_search(other, start));
-        assert!(successors.take_search(order, start + SEARCH_INTERVAL));
+        assert!(successors.take_search(order, start + PING_INTERVAL));
     }
 
     /// Nodes are spread over two sites at random, and each regards the other site as slow.
@@ -243,11 +234,9 @@ pub(crate) mod tests {
             let view = |me: NodeId, successors: &[(NodeId, NodeId)]| -> Vec<Candidate> {
                 let candidate = |node: &NodeId| Candidate {
                     node: *node,
-                    is_up: true,
-                    is_slow: sites[node.index()] != sites[me.index()],
-                    is_distant: sites[node.index()] != sites[me.index()],
+                    standing: Standing::Responsive,
+                    pace: if sites[node.index()] == sites[me.index()] { Pace::Usual } else { Pace::Distant },
                     is_successor: successors.contains(&(me, *node)),
-                    is_quiet: false,
                     was_absent: false,
                 };
                 ring.iter().map(candidate).collect()

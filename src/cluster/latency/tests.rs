@@ -107,7 +107,7 @@ fn proposers_change_only_for_a_large_and_lasting_difference() {
     let mut fixture = Fixture::new();
     let mut run = |windows, micros| {
         fixture.run(windows, Measured::Write, [FAST, micros, FAST]);
-        fixture.latencies.is_persistently_slow(NodeId(2))
+        fixture.latencies.pace(NodeId(2)) != Pace::Usual
     };
     assert!(!run(20, 10 * FAST));
     assert!(!run(7, FAR) && run(1, FAR));
@@ -128,7 +128,7 @@ fn the_busiest_of_equal_peers_stays_a_proposer() {
             fixture.respond(node, Measured::Write, micros);
         }
         fixture.wait(WINDOW);
-        assert!(!fixture.latencies.is_persistently_slow(NodeId(2)), "{window}");
+        assert!(fixture.latencies.pace(NodeId(2)) == Pace::Usual, "{window}");
     }
 }
 
@@ -139,7 +139,7 @@ fn a_peer_that_stalls_in_every_window_stops_proposing() {
         fixture.respond(2, Measured::Write, FAST);
         fixture.run(1, Measured::Write, [FAST, FAR, FAST]);
     }
-    assert!(fixture.latencies.is_persistently_slow(NodeId(2)));
+    assert!(fixture.latencies.pace(NodeId(2)) != Pace::Usual);
 }
 
 #[test]

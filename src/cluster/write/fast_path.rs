@@ -27,7 +27,7 @@ use crate::cluster::quorum::{Quorum, ReplicaMask};
 pub(crate) struct FastPath {
     /// The peers that have been asked, and have not replied.
     unanswered: ReplicaMask,
-    /// The peers that could confirm the version, but are slow or silent. Only a hedge asks them.
+    /// The peers that could confirm the version, but are slow or have not been heard lately. Only a hedge asks them.
     spare: ReplicaMask,
     /// The highest version that a declining peer has named.
     bound: Option<Version>,

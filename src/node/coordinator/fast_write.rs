@@ -1,31 +1,25 @@
 //! Decides whether a write takes the [fast path](crate::cluster::write::fast_path) and which peers it asks, and
 //! continues one whose peers are late or have declined.
 //!
-//! A row that a silent peer may have stored cannot get another version, so its write may end as `unknown`. A peer that
-//! has left a request unanswered for a moment is therefore not asked. Nor is a slow one, whose reply the write would
-//! have to await if the other peer declined.
+//! A row that a peer may have stored cannot get another version. If that peer never answers and the other declines, the
+//! write ends as `unknown`. It therefore asks only peers that may be relied on (`cluster::standing`). It leaves out a
+//! slow one too, whose reply it would have to await if the other declined.
 
-use std::time::Duration;
-
-use super::write::{PendingWrite, WriteRequest};
+use super::write::WriteRequest;
 use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs::{self, Bug};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::quorum::ReplicaMask;
+use crate::cluster::standing::RECHECK_INTERVAL;
 use crate::cluster::write::fast_path::FastPath;
 use crate::cluster::{PeerState, REPLICAS_MAX, majority, write};
 use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::Timer;
-use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
-use crate::wire::protocol::Message;
-use crate::wire::protocol::paxos::PaxosMessage;
 
-/// The interval at which a late write checks whether its silent spare peer has returned.
-const SPARE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The bit of the local replica, which is the first target.
 const OWN_REPLICA: ReplicaMask = 1;
 
@@ -58,15 +52,12 @@ pub(super) fn plan_fast_path(core: &Core, request: &WriteRequest) -> Option<Fast
 /// Chooses the peers that are asked to confirm the version. Returns `None` unless each peer that counts could do so,
 /// because the write depends on the second if the first falls silent.
 fn choose_peers(cluster: &ClusterState, request: &WriteRequest, now: Instant) -> Option<FastPath> {
+    let ClusterState { members, peers, .. } = cluster;
     let slice = request.hash.slice();
     let mut targets = [NO_TARGET; REPLICAS_MAX];
-    let count = cluster.members.targets(&cluster.peers, slice, &mut targets);
+    let count = members.targets(peers, slice, &mut targets);
     let targets = &targets[..count];
-    let quorum = cluster
-        .members
-        .placement
-        .quorum_through(cluster.members.config.me, slice, targets, request.needed)?
-        .with(majority);
+    let quorum = members.placement.quorum_through(members.config.me, slice, targets, request.needed)?.with(majority);
     if quorum.is_met(OWN_REPLICA) {
         return None;
     }
@@ -79,45 +70,31 @@ fn choose_peers(cluster: &ClusterState, request: &WriteRequest, now: Instant) ->
         }
         let peer = 1 << at;
         let completes_majority = quorum.is_met(OWN_REPLICA | peer) || bugs::is_active(Bug::OnePeerConfirmsForAll);
-        let is_complete = !cluster.members.is_incomplete(&cluster.peers, slice, target.node);
-        if !(completes_majority && is_complete && cluster.peers.takes_fast_write(target.node, request.hash)) {
+        let is_complete = !members.is_incomplete(peers, slice, target.node);
+        if !(completes_majority && is_complete && peers.reaches_owner_of(target.node, request.hash)) {
             return None;
         }
         capable |= peer;
-        let slowness = cluster.peers.latencies.slowness(target.node);
-        if slowness <= least_slowness && is_responsive(&cluster.peers, target.node, now) {
-            asked = if slowness < least_slowness { peer } else { asked | peer };
+        let standing = peers.standing(now, target.node);
+        let slowness = peers.latencies.slowness(target.node);
+        if !standing.is_expected_to_answer() || slowness > least_slowness {
+            continue;
+        }
+        // A slower peer does not stand in for a quiet one, because a version query to the quiet one takes less time.
+        if slowness < least_slowness {
             least_slowness = slowness;
+            asked = 0;
+        }
+        if standing.may_be_relied_on() || bugs::is_active(Bug::QuietPeerAsked) {
+            asked |= peer;
         }
     }
     (asked != 0).then(|| FastPath::new(asked, capable & !asked))
 }
 
-fn is_responsive(peers: &Peers, node: NodeId, now: Instant) -> bool {
-    peers.state(node) == PeerState::Up && !peers.is_silent(now, node)
-}
-
 /// Returns the peer that an action asks to confirm a version.
 pub(super) fn peer_asked_by(action: &write::Action) -> Option<NodeId> {
     if let write::Action::SendIfNewest(node) = action { Some(*node) } else { None }
-}
-
-impl PendingWrite {
-    pub(super) fn send_if_newest(
-        &self,
-        core: &mut Core,
-        now: Option<Instant>,
-        node: NodeId,
-        ticket: u64,
-    ) -> Result<(), write::Refusal> {
-        let now = now.unwrap_or_else(|| core.now());
-        let row = self.request.rows[0].as_row();
-        self.send_to_peer(core, Some(now), node, ticket, &Message::Paxos(PaxosMessage::AcceptIfNewest { row }))?;
-        if let Some(cluster) = &mut core.cluster {
-            cluster.peers.expect_prompt_response(now, node);
-        }
-        Ok(())
-    }
 }
 
 impl Coordinator {
@@ -127,14 +104,14 @@ impl Coordinator {
         self.replicate(core, request, version, Purpose::Plain, core.replicas().me(), Some(plan.fast_path));
     }
 
-    /// Asks the spare peer of a late write, as soon as that peer is not silent.
+    /// Asks the spare peer of a late write, as soon as that peer may be relied on.
     pub(super) fn hedge_fast_write(&mut self, core: &mut Core, ticket: u64, spare: NodeId) {
         let now = core.now();
-        if core.cluster().is_some_and(|cluster| is_responsive(&cluster.peers, spare, now)) {
+        if core.peers_mut().is_some_and(|peers| peers.probe(now, spare).may_be_relied_on()) {
             core.count_hedge();
             self.on_write_event(core, ticket, write::Event::Hedge);
         } else {
-            core.timers.schedule_check(now + SPARE_CHECK_INTERVAL, Timer::Write(ticket));
+            core.timers.schedule_check(now + RECHECK_INTERVAL, Timer::Write(ticket));
         }
     }
 

@@ -25,7 +25,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::cas::hung_replicas::CLIENT_REPLICA_WAIT;
 use super::fast_write::{peer_asked_by, plan_fast_path};
 use super::steps::Steps;
 use super::{Coordinator, Pending, Purpose};
@@ -39,6 +38,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
+use crate::cluster::standing::HUNG_AFTER;
 use crate::cluster::write::Write;
 use crate::cluster::write::fast_path::FastPath;
 use crate::cluster::{REPLICAS_MAX, write};
@@ -53,6 +53,7 @@ use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::failure::{Failure, FreeSpace};
+use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::small_list::SmallList;
 
@@ -130,7 +131,7 @@ impl PendingWrite {
         self.send_to_peer(core, now, node, ticket, &write_message(rows, promise_check))
     }
 
-    pub(super) fn send_to_peer(
+    fn send_to_peer(
         &self,
         core: &mut Core,
         now: Option<Instant>,
@@ -149,7 +150,7 @@ impl PendingWrite {
     #[inline(never)] // Keeps the caller small, which plain writes pass through.
     fn limit_wait_for_replicas(&self, core: &mut Core, ticket: u64) {
         if self.state_machine.awaited_beyond_quorum().next().is_some() {
-            let due = core.now() + CLIENT_REPLICA_WAIT;
+            let due = core.now() + HUNG_AFTER;
             core.timers.schedule_check(due, Timer::Write(ticket));
         }
     }
@@ -343,17 +344,12 @@ impl Coordinator {
     pub(super) fn on_write_event(&mut self, core: &mut Core, ticket: u64, event: write::Event) {
         let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
             // A disk that is further behind than the deadline has a long queue, but does not hang.
-            if let write::Event::Applied(node) = event {
-                self.cas.hung_replicas.on_stored(node, core.now());
-            }
-            return;
+            return note_progress(core, event);
         };
         let mut steps = self.write_steps.take();
         pending.state_machine.on(event, &mut steps.actions);
         if pending.purpose == Purpose::Paxos {
-            if let write::Event::Applied(node) = event {
-                self.cas.hung_replicas.on_stored(node, core.now());
-            }
+            note_progress(core, event);
             pending.limit_wait_for_replicas(core, ticket);
         }
         if !steps.actions.is_empty() {
@@ -371,7 +367,7 @@ impl Coordinator {
             let now = core.now();
             let mut are_all_hung = true;
             for node in pending.state_machine.awaited_beyond_quorum() {
-                are_all_hung &= self.cas.hung_replicas.on_late(node, now);
+                are_all_hung &= core.peers_mut().is_some_and(|peers| peers.detector.on_late(now, node));
             }
             if are_all_hung {
                 self.on_write_event(core, ticket, write::Event::Late);
@@ -456,7 +452,9 @@ impl Coordinator {
                     Err(refusal) => steps.events.push(write::Event::Refused(node, refusal)),
                 },
                 write::Action::SendIfNewest(node) => {
-                    if let Err(refusal) = pending.send_if_newest(core, now, node, ticket) {
+                    let message =
+                        Message::Paxos(PaxosMessage::AcceptIfNewest { row: pending.request.rows[0].as_row() });
+                    if let Err(refusal) = pending.send_to_peer(core, now, node, ticket, &message) {
                         steps.events.push(write::Event::Refused(node, refusal));
                     }
                 }
@@ -501,6 +499,13 @@ impl Coordinator {
         }
         let outcome = outcome.map_err(|why| core.shards.add_failure_detail(why, shard));
         self.reply(core, client, Reply::Written(outcome));
+    }
+}
+
+/// Tells the failure detector if an event shows that the disk of a replica does not hang.
+fn note_progress(core: &mut Core, event: write::Event) {
+    if let (write::Event::Applied(node), Some(peers)) = (event, core.peers_mut()) {
+        peers.detector.on_stored(peers.rt.now(), node);
     }
 }
 

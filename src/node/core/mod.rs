@@ -87,6 +87,12 @@ impl Core {
 
     /// Returns `None` on a standalone node.
     #[inline]
+    pub(crate) fn peers_mut(&mut self) -> Option<&mut Peers> {
+        self.cluster.as_mut().map(|cluster| &mut cluster.peers)
+    }
+
+    /// Returns `None` on a standalone node.
+    #[inline]
     pub(crate) fn cluster(&self) -> Option<&ClusterState> {
         self.cluster.as_deref()
     }

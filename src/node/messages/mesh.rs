@@ -211,13 +211,15 @@ pub(crate) struct TransactionReply {
 pub(crate) struct CasRequest {
     pub key: Box<[u8]>,
     pub proposal: Proposal,
-    /// The member that forwarded the request, if any. A forwarded request is not forwarded again.
+    /// The member that forwarded the request, if any.
     pub forwarded_by: Option<NodeId>,
+    /// For how long the request has been held back from its proposers, on this member and on those before it.
+    pub held_for: Duration,
 }
 
 impl CasRequest {
     pub(crate) fn new(key: Box<[u8]>, proposal: Proposal) -> CasRequest {
-        CasRequest { key, proposal, forwarded_by: None }
+        CasRequest { key, proposal, forwarded_by: None, held_for: Duration::ZERO }
     }
 
     /// Returns a request that only reads a key through its proposer, which also closes the key's open promises.

@@ -1,7 +1,7 @@
 //! Pure. The log messages, with their levels, for peers that go down or come back and for clocks that drift apart.
 
 use crate::base::member::NodeId;
-use crate::cluster::failure_detector::{Cause, Change};
+use crate::cluster::standing::{Cause, Change};
 use crate::cluster::{PeerState, clock};
 
 /// A log message with its level.
@@ -17,7 +17,7 @@ pub(super) fn peer_state_message(change: &Change, name: &str, last_error: &str) 
     let seconds = change.lasted.as_secs_f64();
     match (change.from, change.to) {
         (_, PeerState::Down) => Some(LogLine::Warn(match (change.cause, last_error) {
-            (Cause::Silent | Cause::Lost, "") | (Cause::Silent, _) => {
+            (Cause::Silent, _) | (Cause::Refused, "") => {
                 format!("peer {name} is down: no answer for {seconds:.1} s")
             }
             (_, "") => {
@@ -69,7 +69,7 @@ mod tests {
         use PeerState::{Down, Suspect, Up};
         for (from, to, cause, lasted_ms, last_error, expected) in [
             (Up, Suspect, Cause::Silent, 1500, "", None),
-            (Suspect, Up, Cause::Heard, 0, "", None),
+            (Suspect, Up, Cause::Silent, 0, "", None),
             (
                 Suspect,
                 Down,
@@ -81,7 +81,7 @@ mod tests {
             (
                 Up,
                 Down,
-                Cause::Lost,
+                Cause::Refused,
                 40,
                 "Connection refused (os error 111)",
                 Some(LogLine::Warn("peer b:1 is down: Connection refused (os error 111)".into())),
@@ -94,7 +94,7 @@ mod tests {
                 "",
                 Some(LogLine::Warn("peer b:1 is down: nothing has been heard from it since the start".into())),
             ),
-            (Down, Up, Cause::Pongs, 12_040, "", Some(LogLine::Info("peer b:1 is back after 12.0 s".into()))),
+            (Down, Up, Cause::Silent, 12_040, "", Some(LogLine::Info("peer b:1 is back after 12.0 s".into()))),
         ] {
             let change = Change { node: NodeId(1), from, to, cause, lasted: Duration::from_millis(lasted_ms) };
             assert_eq!(peer_state_message(&change, "b:1", last_error), expected, "{change:?}");

@@ -23,7 +23,6 @@ use crate::base::hash::Map;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis, nanos};
-use crate::cluster::PeerState;
 use crate::cluster::purge::{Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
 use crate::cluster::vote::votes_needed;
 use crate::data_dir::purge_file;
@@ -275,7 +274,7 @@ impl PurgeController {
         state.limit_ms = 0;
         let wall_ms = members.rt.wall_ms();
         let since_ms = *self.held_since_ms.get_or_insert(wall_ms);
-        let down: Vec<NodeId> = peers.others().filter(|node| peers.state(*node) == PeerState::Down).collect();
+        let down: Vec<NodeId> = peers.others().filter(|node| !peers.is_reachable(*node)).collect();
         let is_explained = state.warning.as_ref().is_some_and(|warning| !warning.is_by_age());
         let is_serving = members.serving.has_probed_peers && peers.member_table.role == Role::Member;
         if is_serving && !down.is_empty() && !is_explained {
@@ -297,7 +296,7 @@ impl PurgeController {
         let pause = POLL_PAUSE_MAX.min(interval / POLLS_PER_INTERVAL);
         for node in peers.others() {
             let poll = self.polls.entry(node).or_default();
-            if peers.state(node) == PeerState::Down {
+            if !peers.is_reachable(node) {
                 poll.sent_at = None;
                 poll.has_no_repair = false;
             } else if poll.sent_at.is_none_or(|sent_at| now.since(sent_at) >= pause) {
@@ -342,7 +341,7 @@ impl PurgeController {
         let has_probed_peers = members.serving.has_probed_peers;
         let other = |node| Peer {
             node,
-            is_down: has_probed_peers && peers.state(node) == PeerState::Down,
+            is_down: has_probed_peers && !peers.is_reachable(node),
             report: self.polls.get(&node).and_then(|poll| poll.report),
         };
         let others: Vec<Peer> = peers.others().map(other).collect();

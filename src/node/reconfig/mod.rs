@@ -50,7 +50,6 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::ORIGIN_CORE_BITS;
-use crate::cluster::PeerState;
 use crate::cluster::change::ChangeRequest;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
@@ -423,7 +422,7 @@ fn set_clock_origin(shards: &mut Shards, peers: &Peers) {
 /// Collects what the epoch state and its tasks need to know about the other members.
 fn peer_summary(cluster: &ClusterState) -> PeerSummary {
     let peers = &cluster.peers;
-    let up = peers.member_table.others.iter().filter(|node| peers.state(**node) != PeerState::Down);
+    let up = peers.member_table.others.iter().filter(|node| peers.is_reachable(**node));
     PeerSummary {
         identities: cluster.members.known_members.identities.clone(),
         up: up.map(|node| peers.member_table.name(*node).to_owned()).collect(),

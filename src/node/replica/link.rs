@@ -12,7 +12,7 @@ use std::io;
 use super::requests::with_message;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
 use crate::base::time::Instant;
-use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
+use crate::cluster::standing::PONGS_TO_RETURN_FLAPPING;
 use crate::node::core::ClusterState;
 use crate::node::core::outbox::{Handover, Outbox};
 use crate::node::messages::address::{PeerRequestId, ReplyTo};

@@ -2,6 +2,7 @@
 //! change feeds and anti-entropy.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use super::link::{LinkContext, ReplyWriter};
 use crate::base::bugs;
@@ -170,7 +171,7 @@ impl LinkContext<'_> {
             PaxosMessage::Cas { .. } if !self.cluster.members.may_propose(&self.cluster.peers) => {
                 Err(RefusalReason::Closed)
             }
-            PaxosMessage::Cas { key, ref proposal } => {
+            PaxosMessage::Cas { key, ref proposal, held_ms } => {
                 let mut proposal = proposal.to_owned();
                 let least = majority(self.cluster.members.replication_factor());
                 proposal.needed = proposal.needed.max(Needed::AtLeast(least));
@@ -178,6 +179,7 @@ impl LinkContext<'_> {
                     key: key.into(),
                     proposal,
                     forwarded_by: self.cluster.peers.member_table.find(writer.name),
+                    held_for: Duration::from_millis(held_ms.into()),
                 };
                 self.hand_over(writer.request_id, CoreRequest::Cas(Box::new(request)));
                 Ok(())

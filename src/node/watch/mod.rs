@@ -39,7 +39,6 @@ use crate::base::limits::{
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
-use crate::cluster::PeerState;
 use crate::node::core::ClusterState;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
@@ -382,7 +381,7 @@ impl Watches {
             let cluster = cluster?;
             let (node, (ticket, since)) = cursor.source.node.zip(cursor.in_flight)?;
             let is_late = now.since(since) > FEED_WAIT + cluster.members.config.timeout;
-            (is_late || cluster.peers.state(node) == PeerState::Down).then_some(ticket)
+            (is_late || !cluster.peers.is_reachable(node)).then_some(ticket)
         };
         self.all.values().flat_map(|watch| &watch.state.cursors).filter_map(lost).collect()
     }

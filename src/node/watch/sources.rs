@@ -67,7 +67,7 @@ impl SourceChooser {
         let now = core.shards.rt.now();
         let ignores_token = bugs::is_active(Bug::TokenUsedWithOtherReplica);
         let mut named = named.filter(|_| !ignores_token).and_then(|ids| plan_of_token(cluster, keys, only, ids));
-        if let Some(down) = named.iter().flatten().find(|part| cluster.peers.state(part.node) == PeerState::Down)
+        if let Some(down) = named.iter().flatten().find(|part| !cluster.peers.is_reachable(part.node))
             && self.waits_for(down.node, now)
         {
             return Ok(Choice::Wait(down.node));
@@ -144,13 +144,9 @@ impl SourceChooser {
     }
 
     fn may_stay_with(&self, cluster: &ClusterState, part: &NodeSlices, now: Instant) -> bool {
-        let latencies = &cluster.peers.latencies;
         let (state, missing) =
             cluster.peers.scan_candidate(part.node, cluster.members.bootstrap.incomplete_slices(), now);
-        // A delay that is too small to be reported to the operator is not worth a whole state.
-        let is_slow =
-            latencies.is_persistently_slow(part.node) && latencies.reports()[part.node.index()].slow.is_some();
-        let is_near = !is_slow && !latencies.is_in_other_zone(part.node);
+        let is_near = !cluster.peers.latencies.is_worth_leaving(part.node);
         let is_good_enough =
             if self.failover.is_zero() { state == PeerState::Up && is_near } else { state != PeerState::Down };
         let is_complete = !missing.is_some_and(|missing| missing.intersects(&part.slices));

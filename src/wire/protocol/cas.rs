@@ -308,7 +308,7 @@ mod tests {
             let change = Entry { version, state: State::Deleted };
             let write = ConditionalWrite { if_present, effect, ..ConditionalWrite::replace(Condition::Any, change) };
             let proposal = Proposal { command: Command::Write(write), needed: Needed::AtLeast(2) };
-            Message::Paxos(PaxosMessage::Cas { key: b"k", proposal })
+            Message::Paxos(PaxosMessage::Cas { key: b"k", proposal, held_ms: 0 })
         };
         let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
@@ -354,7 +354,10 @@ mod tests {
                 put_entry(&mut body, &Entry { version: Version::ZERO, state });
                 body.extend(b"\x01k");
                 let proposal = Proposal { command: Command::clone(&command), needed };
-                assert_encoding(&Message::Paxos(PaxosMessage::Cas { key: b"k", proposal }), kind, &body);
+                let held =
+                    |held_ms| Message::Paxos(PaxosMessage::Cas { key: b"k", proposal: proposal.clone(), held_ms });
+                assert_encoding(&held(0), kind, &body);
+                assert_encoding(&held(258), 0x17, &[&[2, 1, 0, 0, kind], &body[..]].concat());
             }
         };
         check(Command::Read, 0x14, &[5], State::Deleted);

@@ -9,6 +9,7 @@
 //! 15 FencedRead    fence version, key                     Got, or Preempted
 //! 16 AcceptIfNewest  entry, key                           93 Confirmed and then Written,
 //!                                                         or 94 Declined  flags u8, [version]
+//! 17 Cas  held_ms u32 (not 0), the kind and the body of a Cas that has not been held
 //!
 //! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    Declined: 1 BOUND
 //! ```
@@ -44,8 +45,8 @@ pub(crate) enum PaxosMessage<'a> {
     /// Paxos prepare: the replica promises the ballot durably, and returns its row. `only_adds_data` says that a
     /// value will be proposed, so a replica with a full disk refuses.
     Prepare { key: &'a [u8], ballot: Version, only_adds_data: bool },
-    /// Forwards a request to the key's proposer.
-    Cas { key: &'a [u8], proposal: Proposal<Entry<'a>> },
+    /// Forwards a request to the key's proposer. Members have held it back for `held_ms` so far.
+    Cas { key: &'a [u8], proposal: Proposal<Entry<'a>>, held_ms: u32 },
 
     /// The reply to `VersionQuery`. `is_incomplete` is true if the replica is still bootstrapping.
     VersionBound { version: Version, is_incomplete: bool },
@@ -67,6 +68,7 @@ const READ: u8 = 0x12;
 const PREPARE: u8 = 0x13;
 const FENCED_READ: u8 = 0x15;
 const ACCEPT_IF_NEWEST: u8 = 0x16;
+const HELD_CAS: u8 = 0x17;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
 const CONFIRMED: u8 = 0x93;
@@ -81,7 +83,8 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::Read { .. } => READ,
             PaxosMessage::FencedRead { .. } => FENCED_READ,
             PaxosMessage::Prepare { .. } => PREPARE,
-            PaxosMessage::Cas { proposal, .. } => cas::proposal_kind(proposal),
+            PaxosMessage::Cas { proposal, held_ms: 0, .. } => cas::proposal_kind(proposal),
+            PaxosMessage::Cas { .. } => HELD_CAS,
             PaxosMessage::VersionBound { .. } => VERSION_BOUND,
             PaxosMessage::Preempted { .. } => PREEMPTED,
             PaxosMessage::Confirmed => CONFIRMED,
@@ -113,7 +116,11 @@ impl<'a> PaxosMessage<'a> {
                 put_version(out, *ballot);
                 put_prefixed(out, key);
             }
-            PaxosMessage::Cas { key, proposal } => {
+            PaxosMessage::Cas { key, proposal, held_ms } => {
+                if *held_ms > 0 {
+                    out.extend(held_ms.to_le_bytes());
+                    out.push(cas::proposal_kind(proposal));
+                }
                 cas::put_proposal(out, proposal);
                 put_prefixed(out, key);
             }
@@ -167,11 +174,11 @@ impl<'a> PaxosMessage<'a> {
                 key: read_key(cursor)?,
             })
             .ending_at(cursor),
-            cas::READ | cas::UPDATE => {
-                let proposal = cas::read_proposal(kind, cursor)?;
-                let key = read_key(cursor)?;
-                Message::Paxos(Self::Cas { key, proposal }).ending_at(cursor)
-            }
+            cas::READ | cas::UPDATE => read_cas(kind, 0, cursor),
+            HELD_CAS => match (cursor.u32()?, cursor.u8()?) {
+                (held_ms @ 1.., kind @ (cas::READ | cas::UPDATE)) => read_cas(kind, held_ms, cursor),
+                _ => Err(Malformed),
+            },
             VERSION_BOUND => {
                 Message::Paxos(Self::VersionBound { is_incomplete: flag(cursor)?, version: read_version(cursor)? })
                     .ending_at(cursor)
@@ -191,6 +198,12 @@ impl<'a> PaxosMessage<'a> {
             _ => Ok(Message::Unknown(kind)),
         }
     }
+}
+
+fn read_cas<'a>(kind: u8, held_ms: u32, cursor: &mut Cursor<'a>) -> Result<Message<'a>, Malformed> {
+    let proposal = cas::read_proposal(kind, cursor)?;
+    let key = read_key(cursor)?;
+    Message::Paxos(PaxosMessage::Cas { key, proposal, held_ms }).ending_at(cursor)
 }
 
 fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<&'a [u8]>, Malformed> {

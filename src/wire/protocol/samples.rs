@@ -145,10 +145,15 @@ fn paxos_messages() -> Vec<Message<'static>> {
     let conditions =
         [Condition::Any, Condition::Absent, Condition::Present, Condition::Is(five), Condition::Skipped(five)];
     let decides = conditions.map(|condition| PaxosMessage::Cas {
+        held_ms: 0,
         key,
         proposal: Proposal::replace(condition, 2, row(key, 0, live(b"xy", true)).entry),
     });
-    let read = PaxosMessage::Cas { key, proposal: Proposal { command: Command::Read, needed: Needed::AtLeast(2) } };
+    let read = PaxosMessage::Cas {
+        held_ms: 0,
+        key,
+        proposal: Proposal { command: Command::Read, needed: Needed::AtLeast(2) },
+    };
     let messages = messages.into_iter().chain(decides).chain([read]).map(Message::Paxos);
     messages.chain([Message::Refused { why: RefusalReason::Contended }]).collect()
 }
@@ -241,6 +246,7 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
         Message::TimelineRequest { shard: 258 },
         Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }])),
         Message::Paxos(PaxosMessage::Cas {
+            held_ms: 0,
             key: b"k",
             proposal: Proposal {
                 command: Command::Write(ConditionalWrite {
@@ -250,6 +256,11 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
                 }),
                 needed: Needed::AtLeast(2),
             },
+        }),
+        Message::Paxos(PaxosMessage::Cas {
+            key: b"k",
+            proposal: Proposal { command: Command::Peek, needed: Needed::Majority },
+            held_ms: 258,
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::Paxos(PaxosMessage::AcceptIfNewest { row: rows()[0] }),

@@ -12,7 +12,6 @@ use crate::base::limits::{SIZE_REPORT_INTERVAL, SIZE_STARTUP_TIME};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
-use crate::cluster::PeerState;
 use crate::node::core::{ClusterState, Core};
 use crate::node::messages::address::{AdminTag, ReplyTo, RequestTag};
 use crate::node::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, SizeMessage, broadcast};
@@ -138,7 +137,7 @@ impl SizeLimits {
 }
 
 fn can_report(peers: &Peers, node: NodeId) -> bool {
-    peers.state(node) != PeerState::Down
+    peers.is_reachable(node)
 }
 
 /// Chooses a replica for each slice. It prefers one that answers, then one that has all rows, and then this node.

@@ -20,7 +20,7 @@ use super::probe::{PATIENT_FACTOR, Probes};
 use crate::base::bugs::{self, Bug};
 use crate::base::limits::OVERLOAD_REVIEW_INTERVAL;
 use crate::base::time::Instant;
-use crate::cluster::failure_detector::PING_INTERVAL;
+use crate::cluster::standing::PING_INTERVAL;
 use crate::node::shared::request_kind::LimitReport;
 use crate::rt::net::Token;
 

@@ -5,9 +5,10 @@ use super::Cas;
 use crate::base::bugs::{self, Bug};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
+use crate::cluster::REPLICAS_MAX;
 use crate::cluster::cas::route::{Route, Situation, route};
 use crate::cluster::latency::proposer::{Candidate, ReplicaOrder};
-use crate::cluster::{PeerState, REPLICAS_MAX};
+use crate::cluster::standing::Standing;
 use crate::node::core::Core;
 use crate::node::messages::address::CoordinatorTag;
 use crate::node::messages::mesh::CasRequest;
@@ -55,12 +56,14 @@ impl Cas {
         let successor = self.successors.get(order, now);
         let candidate = |node| Candidate {
             node,
-            is_up: peers.state(node) == PeerState::Up && (node == me || !bugs::is_active(Bug::EverybodySuspected)),
-            is_slow: peers.latencies.is_persistently_slow(node),
-            is_distant: peers.latencies.is_distant(node),
+            standing: if node != me && bugs::is_active(Bug::EverybodySuspected) {
+                Standing::Suspect
+            } else {
+                peers.standing(now, node)
+            },
+            pace: peers.latencies.pace(node),
             is_successor: successor == Some(node),
-            is_quiet: peers.is_quiet(now, node),
-            was_absent: peers.was_absent(now, node),
+            was_absent: peers.detector.was_absent(now, node),
         };
         let mut replicas = [candidate(me); REPLICAS_MAX];
         for (slot, node) in replicas.iter_mut().zip(nodes) {
@@ -68,7 +71,7 @@ impl Cas {
         }
         let replicas = &replicas[..nodes.len()];
         let has_round = self.by_key.contains_key(&cas.key);
-        let absence = peers.own_absence(now).filter(|at| !self.has_taken_back(&cas.key, *at));
+        let absence = peers.detector.own_absence(now).filter(|at| !self.has_taken_back(&cas.key, *at));
         let since_absence = absence.map(|at| now.since(at));
         let route = route(replicas, Situation { me, sender, from, has_round, since_absence });
         // This node would propose, were it not for a successor.
@@ -113,7 +116,7 @@ fn search_successor(core: &mut Core, key: &[u8], replicas: &[Candidate], order: 
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();
     let later = replicas.iter().skip_while(|replica| Some(replica.node) != me).skip(1);
-    for peer in later.filter(|replica| replica.is_up) {
+    for peer in later.filter(|replica| replica.standing.may_propose()) {
         // A peer that cannot be asked is no successor.
         send_cas(core, peer.node, CoordinatorTag::SuccessorSearch(order), &read).ok();
     }
@@ -121,6 +124,8 @@ fn search_successor(core: &mut Core, key: &[u8], replicas: &[Candidate], order: 
 
 /// Sends a compare-and-set request to a peer, which is to propose it.
 pub(super) fn send_cas(core: &mut Core, node: NodeId, tag: CoordinatorTag, cas: &CasRequest) -> Result<(), NotSent> {
-    let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal: cas.proposal.as_borrowed() });
+    let is_known = core.peers().is_some_and(|peers| peers.knows_held_cas(node));
+    let held_ms = if is_known { u32::try_from(cas.held_for.as_millis()).unwrap_or(u32::MAX) } else { 0 };
+    let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal: cas.proposal.as_borrowed(), held_ms });
     core.send(None, node, Some(core.shards.partitioner().hash(&cas.key)), tag.into(), &message)
 }

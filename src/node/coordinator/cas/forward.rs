@@ -11,12 +11,8 @@
 //! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only
 //! after a definite refusal, because it could otherwise be applied twice.
 //!
-//! A request is held back from a proposer that is quiet, for at most `NETWORK_TIMEOUT`.
-//!
 //! A forwarded read or step of a transaction stops waiting for a proposer that has become suspect. A client's write
 //! waits on, because its outcome would be unknown.
-
-use std::time::Duration;
 
 use super::choice::{NextHop, RemoteProposer, send_cas};
 use super::rounds::Step;
@@ -25,17 +21,14 @@ use super::{Cas, failure_reply};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
-use crate::cluster::PeerState;
 use crate::cluster::cas::blocked::shortened_wait;
+use crate::cluster::standing::RECHECK_INTERVAL;
 use crate::node::core::Core;
 use crate::node::messages::address::{CoordinatorTag, ReplyTo, Timer};
 use crate::node::messages::mesh::{CasRequest, CoreRequest, Reply};
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::failure::Failure;
 use crate::wire::protocol::RefusalReason;
-
-/// The interval at which a forwarded request checks whether its proposer has become suspect.
-const PROPOSER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A compare-and-set request on its way to a proposer.
 pub(super) struct RoutedCas {
@@ -45,21 +38,18 @@ pub(super) struct RoutedCas {
     from: usize,
     /// When it was first forwarded.
     forwarded_at: Option<Instant>,
-    /// Since when it has been held back.
-    pub held_at: Option<Instant>,
-    /// The member for which it was last held back. `None` stands for a round of this node.
-    pub awaited: Option<NodeId>,
 }
 
 /// A compare-and-set request that was forwarded to another member.
 pub(super) struct ForwardedCas {
     pub request: RoutedCas,
     proposer: RemoteProposer,
+    sent_at: Instant,
 }
 
 impl RoutedCas {
     pub(super) fn new(reply_to: ReplyTo, cas: CasRequest) -> RoutedCas {
-        RoutedCas { reply_to, cas, from: 0, forwarded_at: None, held_at: None, awaited: None }
+        RoutedCas { reply_to, cas, from: 0, forwarded_at: None }
     }
 }
 
@@ -96,12 +86,15 @@ impl Cas {
             NextHop::Remote(proposer) => self.send(core, request, proposer),
             NextHop::Refuse => self.fail(&request, Failure::Busy),
             NextHop::AwaitMember(node) => {
-                core.cluster.as_mut()?.peers.probe(node);
-                self.hold(core, RoutedCas { awaited: Some(node), ..request })
+                let now = core.now();
+                core.peers_mut()?.probe(now, node);
+                self.hold(core, request, Some(node));
+                None
             }
             NextHop::AwaitRound => {
                 self.await_round(&request.cas.key);
-                self.hold(core, RoutedCas { awaited: None, ..request })
+                self.hold(core, request, None);
+                None
             }
         }
     }
@@ -121,35 +114,26 @@ impl Cas {
         }
         let now = core.now();
         request.forwarded_at.get_or_insert(now);
-        request.held_at = None;
-        self.forwarded.put_back(ticket, ForwardedCas { request, proposer });
+        self.forwarded.put_back(ticket, ForwardedCas { request, proposer, sent_at: now });
         core.set_deadline(Timer::ForwardedCas(ticket), now);
         None
     }
 
-    /// Holds a request back, or fails it once that has lasted for `NETWORK_TIMEOUT`.
-    fn hold(&mut self, core: &mut Core, mut request: RoutedCas) -> Option<Step> {
-        let now = core.now();
-        if now.since(*request.held_at.get_or_insert(now)) >= core.replicas().timeout() {
-            let failure = match request.awaited {
-                Some(node) => Failure::MemberSilent(self.records.intern(core.peers()?.member_table.name(node))),
-                None => Failure::Contended,
-            };
-            return self.fail(&request, failure);
-        }
-        self.held.push(core, request);
-        None
+    /// Ends a request that has waited too long for a member, and has had no effect.
+    pub(super) fn give_up_on(&mut self, core: &Core, request: &RoutedCas, node: NodeId) -> Option<Step> {
+        let name = self.records.intern(core.peers()?.member_table.name(node));
+        self.fail(request, Failure::MemberSilent(name))
     }
 
     /// Ends a request that has had no effect.
-    fn fail(&mut self, request: &RoutedCas, failure: Failure) -> Option<Step> {
+    pub(super) fn fail(&mut self, request: &RoutedCas, failure: Failure) -> Option<Step> {
         self.answer(request.reply_to, failure_reply(request.cas.proposal.command.is_read(), failure))
     }
 
     /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
     pub(in crate::node::coordinator) fn check_proposer(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let forwarded = self.forwarded.get(ticket)?;
-        if core.replicas().cluster?.peers.state(forwarded.proposer.node) == PeerState::Up {
+        if core.peers()?.standing(core.now(), forwarded.proposer.node).may_propose() {
             schedule_check(core, ticket);
             return None;
         }
@@ -159,7 +143,7 @@ impl Cas {
         {
             return self.abandon(core, ticket);
         }
-        let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
+        let ForwardedCas { request, proposer, .. } = self.forwarded.remove(ticket)?;
         self.forward_past(core, request, proposer)
     }
 
@@ -191,7 +175,7 @@ impl Cas {
     }
 
     fn finish_forwarded(&mut self, core: &mut Core, ticket: u64, response: PeerResponse) -> Option<Step> {
-        let ForwardedCas { request, proposer } = self.forwarded.remove(ticket)?;
+        let ForwardedCas { mut request, proposer, sent_at } = self.forwarded.remove(ticket)?;
         if let Some(order) = proposer.successor_for {
             self.on_successor_response(order, proposer.node, &response, core.now());
         }
@@ -217,10 +201,15 @@ impl Cas {
                 Reply::Written(Err(Failure::Contended))
             }
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
+                // A replica that refuses late has held the request back itself.
+                request.cas.held_for += core.now().since(sent_at);
+                if request.cas.held_for >= core.replicas().timeout() {
+                    return self.give_up_on(core, &request, proposer.node);
+                }
                 return self.forward_past(core, request, proposer);
             }
             PeerResponse::Lost if !is_write => {
-                let name = core.replicas().cluster?.peers.member_table.name(proposer.node);
+                let name = core.peers()?.member_table.name(proposer.node);
                 Reply::Written(Err(Failure::Unanswered(self.records.intern(name))))
             }
             // The proposer may have applied the write, and another one would apply it again.
@@ -231,6 +220,6 @@ impl Cas {
 }
 
 fn schedule_check(core: &mut Core, ticket: u64) {
-    let due = core.now() + PROPOSER_CHECK_INTERVAL;
+    let due = core.now() + RECHECK_INTERVAL;
     core.timers.schedule_check(due, Timer::ForwardedCas(ticket));
 }

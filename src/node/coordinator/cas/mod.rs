@@ -4,7 +4,6 @@
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
 //! - `reachable_records` finds the intents for which waiting is futile.
-//! - `hung_replicas` finds the replicas for which rounds stop waiting.
 //! - `sweep` closes abandoned promises.
 //!
 //! Paxos uses the coordinator's reads, quorum queries and writes. A method of [`Cas`] that needs one of them returns a
@@ -14,7 +13,6 @@ mod any_of;
 mod choice;
 mod forward;
 mod held;
-pub(super) mod hung_replicas;
 mod preempted;
 mod reachable_records;
 mod rounds;
@@ -26,7 +24,6 @@ use std::collections::{BTreeMap, VecDeque};
 use self::any_of::AnyOf;
 use self::forward::ForwardedCas;
 use self::held::HeldRequests;
-use self::hung_replicas::HungReplicas;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
@@ -58,7 +55,6 @@ pub(super) struct Cas {
     preempted: Slab<PreemptedWrite>,
     /// The plain writes that are held back on a standalone node.
     held_writes: VecDeque<WriteRequest>,
-    pub hung_replicas: HungReplicas,
     successors: Successors,
     pub records: ReachableRecords,
     sweep: Sweep,
@@ -78,7 +74,6 @@ impl Cas {
             preempted: Slab::new(),
             held: HeldRequests::default(),
             held_writes: VecDeque::new(),
-            hung_replicas: HungReplicas::default(),
             abandoned_locks: BTreeMap::new(),
             successors: Successors::default(),
             records: ReachableRecords::default(),
@@ -128,7 +123,8 @@ impl Coordinator {
             }
             ReplicaRequest::Accept { write, ballot } => {
                 let nodes = round.client_nodes(core.replicas().me());
-                let awaited: Vec<NodeId> = nodes.filter(|node| !self.cas.hung_replicas.contains(*node)).collect();
+                let is_hung = |node: &NodeId| core.peers().is_some_and(|peers| peers.detector.is_hung(*node));
+                let awaited: Vec<NodeId> = nodes.filter(|node| !is_hung(node)).collect();
                 self.start_replication(core, write, ballot, Purpose::Paxos, awaited)
             }
         }

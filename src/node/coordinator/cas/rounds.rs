@@ -48,6 +48,8 @@ struct Waiter {
     is_read: bool,
     /// The member that forwarded the request, if any.
     forwarded_by: Option<NodeId>,
+    /// See [`CasRequest::held_for`].
+    held_for: Duration,
 }
 
 /// A round that needs the replicas. Once its request has been started, it must be returned with [`Cas::suspend`].
@@ -71,7 +73,7 @@ impl Round {
 
     /// True if this node has been absent since the round began, so that another replica may have taken the key over.
     fn has_outlasted_absence(&self, core: &Core) -> bool {
-        let absence = core.cluster().and_then(|cluster| cluster.peers.own_absence(core.now()));
+        let absence = core.peers().and_then(|peers| peers.detector.own_absence(core.now()));
         absence.is_some_and(|at| self.began < at) && core.replicas().has_others()
     }
 
@@ -104,7 +106,7 @@ impl Cas {
         let timeout = core.cluster.as_ref().map(|cluster| cluster.members.config.timeout);
         let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
         let is_read = cas.proposal.command.is_read();
-        let waiter = Waiter { reply_to, is_read, forwarded_by: cas.forwarded_by };
+        let waiter = Waiter { reply_to, is_read, forwarded_by: cas.forwarded_by, held_for: cas.held_for };
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|ticket| self.rounds.get_mut(*ticket)) {
             let ticket = round.ticket;
@@ -265,7 +267,7 @@ impl Cas {
 
     /// Replies to a request with its result, or routes it again if it was handed back.
     fn deliver(&mut self, core: &mut Core, key: &[u8], waiter: Waiter, result: CasResult<Failure>) {
-        let Waiter { reply_to, is_read, forwarded_by } = waiter;
+        let Waiter { reply_to, is_read, forwarded_by, held_for } = waiter;
         let reply = match result {
             CasResult::Decided(verdict) => Reply::Verdict(verdict),
             CasResult::Read(row) => Reply::Got(Ok(row)),
@@ -274,8 +276,8 @@ impl Cas {
             CasResult::Unknown => failure_reply(is_read, Failure::Undecided),
             CasResult::HandedBack(proposal) => {
                 // It is not routed at once, because the next round might hand it back just as quickly.
-                let cas = CasRequest { key: key.into(), proposal, forwarded_by };
-                return self.held.push(core, RoutedCas::new(reply_to, cas));
+                let cas = CasRequest { key: key.into(), proposal, forwarded_by, held_for };
+                return self.hold(core, RoutedCas::new(reply_to, cas), None);
             }
         };
         match reply_to {

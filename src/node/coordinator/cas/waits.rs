@@ -18,8 +18,10 @@ impl Cas {
 
     /// The keys of the requests that are held back for a member, each with that member and the time since when.
     pub(in crate::node::coordinator) fn held_for_members(&self) -> impl Iterator<Item = (KeyHash, NodeId, Instant)> {
-        let held = self.held.requests.iter();
-        held.filter_map(|request| Some((KeyHash::of(&request.cas.key), request.awaited?, request.held_at?)))
+        self.held.requests.iter().filter_map(|held| {
+            let cas = &held.request.cas;
+            Some((KeyHash::of(&cas.key), held.awaited?, held.since.earlier_by(cas.held_for)))
+        })
     }
 
     pub(in crate::node::coordinator) fn forwarded_key(&self, ticket: u64) -> Option<KeyHash> {

@@ -88,8 +88,7 @@ impl ScanReplicas {
         let time_left_min = cluster.members.config.timeout - cluster.members.config.hedge_delay_max();
         let mut late = BTreeSet::new();
         for &PageRequest { node, deadline, .. } in &self.outstanding {
-            cluster.peers.probe(node);
-            if cluster.peers.is_silent(now, node) || deadline.since(now) <= time_left_min {
+            if !cluster.peers.probe(now, node).is_expected_to_answer() || deadline.since(now) <= time_left_min {
                 late.insert(node);
             }
         }

@@ -17,7 +17,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::HEAD_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
-use crate::cluster::{PeerState, failure_detector};
+use crate::cluster::standing;
 use crate::http::Method;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
@@ -222,8 +222,8 @@ impl Peers {
         self.ping(link_id);
         // A healthy peer refuses links until it has stored the epoch in which one of the two joins. It must not stay
         // down for another ping interval because of that.
-        if is_first && handshake.epoch > 0 && self.state(link_id.node) == PeerState::Down {
-            (1..failure_detector::PONGS_TO_RETURN).for_each(|_| self.ping(link_id));
+        if is_first && handshake.epoch > 0 && !self.is_reachable(link_id.node) {
+            (1..standing::PONGS_TO_RETURN).for_each(|_| self.ping(link_id));
         }
         self.on_input(net, link_id, &[]);
     }
@@ -232,7 +232,7 @@ impl Peers {
     /// beside one that has stood in for it.
     fn end_backoffs_if_cut_off(&mut self) {
         let now = self.rt.now();
-        if self.own_absence(now) == Some(now) {
+        if self.detector.own_absence(now) == Some(now) {
             for link in self.peers.iter_mut().flat_map(|peer| &mut peer.links) {
                 if let LinkState::Idle(Some(connect_at)) = &mut link.state {
                     *connect_at = now;
@@ -278,7 +278,7 @@ impl Peers {
         for token in obsolete {
             self.close_connection(net, link_id.node, token);
         }
-        self.detector.on(now, link_id.node, failure_detector::Event::Heard);
+        self.detector.on(now, link_id.node, standing::Event::Heard);
         LinkId { core: to as u16, ..link_id }
     }
 

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use super::peers::Peers;
 use super::state::{Link, LinkId, Peer};
 use crate::base::member::NodeId;
-use crate::cluster::PeerState;
 use crate::cluster::epoch::Epoch;
 use crate::node::peer::membership::member_table::Role;
 use crate::rt::net::Net;
@@ -91,7 +90,7 @@ impl Peers {
     /// True if there is no need to wait for a link to this member: it is reachable, or its handshake has failed for a
     /// lasting reason.
     pub(crate) fn is_connected_or_rejected(&self, node: NodeId) -> bool {
-        self.state(node) != PeerState::Down || self.peers[node.index()].has_failed_handshake
+        self.is_reachable(node) || self.peers[node.index()].has_failed_handshake
     }
 
     /// Announces on all open links that this core has no request of an epoch before `oldest` in flight.

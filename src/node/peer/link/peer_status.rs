@@ -10,9 +10,10 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
+use crate::cluster::standing::{Pace, Standing};
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::{PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old};
+use crate::wire::hello::{PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old};
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -28,39 +29,33 @@ impl Peers {
         if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
     }
 
-    /// True if nothing has been received from a peer for a moment, perhaps only because it was not asked.
-    pub(crate) fn is_quiet(&self, now: Instant, node: NodeId) -> bool {
-        node != self.config.me && self.detector.silence(now, node) >= self.latencies.quiet_after(node)
+    /// True if requests can be sent to a member.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.state(node) != PeerState::Down
     }
 
-    /// Notes that a peer is sent a request which it answers at once, like a ping.
-    pub(crate) fn expect_prompt_response(&mut self, now: Instant, node: NodeId) {
-        self.detector.on_ping(now, node);
+    /// Like [`Peers::state`], and also tells whether a member that is up has been heard lately.
+    #[inline]
+    pub(crate) fn standing(&self, now: Instant, node: NodeId) -> Standing {
+        if node != self.config.me && !self.is_linked(node) {
+            return Standing::Down;
+        }
+        self.detector.standing(now, node, || self.latencies.usual_round_trip(node))
     }
 
-    /// True if an `AcceptIfNewest` for this key would go straight to the peer's core that can judge it.
-    pub(crate) fn takes_fast_write(&self, node: NodeId, hash: PlacementHash) -> bool {
+    /// True if a request for this key would go straight to the peer's core that owns it.
+    pub(crate) fn reaches_owner_of(&self, node: NodeId, hash: PlacementHash) -> bool {
         self.peers[node.index()].reaches_owner_of(hash)
     }
 
-    /// True if a peer has sent nothing for a moment although it was pinged.
-    pub(crate) fn is_silent(&self, now: Instant, node: NodeId) -> bool {
-        self.detector.pinged_at(node).is_some_and(|at| now.since(at) >= self.latencies.quiet_after(node))
+    /// True if a peer can be told for how long a forwarded request has been held back.
+    pub(crate) fn knows_held_cas(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_HELD_CAS
     }
 
-    /// True if some member is silent and not yet down, so that requests may be waiting for it.
+    /// True if requests may be waiting for a member that does not answer.
     pub(crate) fn has_silent_member(&self, now: Instant) -> bool {
-        self.others().any(|node| self.is_silent(now, node) && self.state(node) != PeerState::Down)
-    }
-
-    /// True if a peer is absent, or was so lately that some members may still pass it over.
-    pub(crate) fn was_absent(&self, now: Instant, node: NodeId) -> bool {
-        self.detector.was_absent(now, node)
-    }
-
-    /// Returns when this core was last paused or cut off, if some members may still pass it over for that.
-    pub(crate) fn own_absence(&self, now: Instant) -> Option<Instant> {
-        self.detector.own_absence(now)
+        self.others().any(|node| self.standing(now, node).holds_up_requests())
     }
 
     /// Returns the round trip to each other member, without any queue. One that is down counts as so far away that
@@ -87,7 +82,7 @@ impl Peers {
     /// skipped only if they and those that are not up are at most a `minority` of any key's replicas.
     pub(crate) fn base_round_trip_to_proposer(&self, minority: usize) -> Duration {
         let is_up = |node: &NodeId| self.state(*node) == PeerState::Up;
-        let is_near = |node: &NodeId| is_up(node) && !self.latencies.is_distant(*node);
+        let is_near = |node: &NodeId| is_up(node) && self.latencies.pace(*node) != Pace::Distant;
         let skips_distant = self.others().filter(|node| !is_near(node)).count() <= minority;
         let proposers = self.others().filter(|node| if skips_distant { is_near(node) } else { is_up(node) });
         let now = self.rt.now();
@@ -184,7 +179,7 @@ impl Peers {
         let peer = &self.peers[node.index()];
         let missing_slices = if node == self.config.me { missing_locally } else { peer.missing_slices.as_deref() };
         match self.state(node) {
-            PeerState::Up if peer.avoid_scans_until > now || self.is_silent(now, node) => {
+            PeerState::Up if peer.avoid_scans_until > now || !self.standing(now, node).is_expected_to_answer() => {
                 (PeerState::Suspect, missing_slices)
             }
             state => (state, missing_slices),

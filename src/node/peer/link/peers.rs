@@ -37,9 +37,9 @@ use crate::base::rows::Rows;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster::clock::SkewDetector;
-use crate::cluster::failure_detector;
-use crate::cluster::failure_detector::{DOWN_AFTER, FailureDetector, PING_INTERVAL};
 use crate::cluster::latency::{Latencies, Measured};
+use crate::cluster::standing;
+use crate::cluster::standing::{DOWN_AFTER, FailureDetector, PING_INTERVAL, Standing};
 use crate::node::messages::address::{CoordinatorTag, RequestTag};
 use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::log_messages;
@@ -99,7 +99,7 @@ pub(crate) struct Peers {
     in_flight_bytes_max: usize,
     /// The maximum number of requests in flight on one link.
     pub(crate) requests_max: usize,
-    pub(in crate::node::peer) detector: FailureDetector,
+    pub(crate) detector: FailureDetector,
     /// The measured response times of the peers.
     pub(crate) latencies: Latencies,
     /// The bytes that this core has sent to members in other zones.
@@ -501,14 +501,15 @@ impl Peers {
         self.send_on(now, link_id, RequestTag::Ping, &Message::Ping).ok();
     }
 
-    /// Pings a peer that is quiet, unless a ping is under way. The coordinator gets the answer.
-    pub(crate) fn probe(&mut self, node: NodeId) {
-        let now = self.rt.now();
-        if self.is_quiet(now, node) && self.detector.pinged_at(node).is_none() {
-            self.detector.on_ping(now, node);
+    /// Returns the standing of a peer for which a request waits. A quiet one is pinged, unless a ping is under way, so
+    /// that it soon becomes responsive or silent. The coordinator gets the answer.
+    pub(crate) fn probe(&mut self, now: Instant, node: NodeId) -> Standing {
+        let standing = self.standing(now, node);
+        if standing == Standing::Quiet && self.detector.on_ping(now, node) {
             // A link that cannot take it is busy or closed, and either will show.
             self.send_at(now, node, None, CoordinatorTag::Probe.into(), &Message::Ping).ok();
         }
+        standing
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -597,7 +598,7 @@ impl Peers {
             (&message, request.tag)
         {
             self.latencies.on_response(now, node, Measured::Query, now.since(request.sent));
-            self.detector.on(now, node, failure_detector::Event::Heard);
+            self.detector.on(now, node, standing::Event::Heard);
             return self.responses.push(ReceivedResponse { tag: request.tag, node, response: PeerResponse::Confirmed });
         }
         self.requests.discard(id);
@@ -610,14 +611,14 @@ impl Peers {
             self.latencies.on_response(now, node, kind, now.since(request.sent));
         }
         if !matches!(request.tag, RequestTag::Ping) {
-            self.detector.on(now, node, failure_detector::Event::Heard);
+            self.detector.on(now, node, standing::Event::Heard);
             return self.responses.push(ReceivedResponse {
                 tag: request.tag,
                 node,
                 response: PeerResponse::take_from(message),
             });
         }
-        self.detector.on(now, node, failure_detector::Event::Pong);
+        self.detector.on(now, node, standing::Event::Pong);
         if let Message::Pong { wall_ms, has_pending, missing_slices } = message {
             self.clocks.record_pong(node, request.sent, now, *wall_ms);
             peer.missing_slices = missing_slices.take();
@@ -638,7 +639,7 @@ impl Peers {
         self.schedule_reconnect(link_id, now, why);
         let open = self.peers[link_id.node.index()].links.iter().any(Link::is_open);
         if was_open && !open {
-            self.detector.on(now, link_id.node, failure_detector::Event::Lost);
+            self.detector.on(now, link_id.node, standing::Event::Lost);
         }
     }
 
@@ -686,7 +687,7 @@ impl Peers {
             self.config.addresses.mark_stale(peer.address);
         }
         if !was_open && !peer.links.iter().any(Link::is_open) {
-            self.detector.on(now, link_id.node, failure_detector::Event::Refused);
+            self.detector.on(now, link_id.node, standing::Event::Refused);
         }
         self.peers[link_id.node.index()].last_error = why.to_owned();
     }

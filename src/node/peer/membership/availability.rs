@@ -12,7 +12,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::quorum::{ChosenQuorums, Required, RequiredAcks, TWO_REPLICAS_ADVICE, mask_of};
-use crate::cluster::{PeerState, REPLICAS_MAX, majority};
+use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::failure::Failure;
@@ -51,7 +51,7 @@ impl Membership {
     }
 
     fn unavailable(&self, peers: &Peers) -> Ref<'_, Unavailable> {
-        let down = || peers.others().filter(|node| peers.state(*node) == PeerState::Down);
+        let down = || peers.others().filter(|node| !peers.is_reachable(*node));
         if !down().eq(self.unavailable.borrow().down.iter().copied()) {
             let down: Vec<NodeId> = down().collect();
             let slices = Slice::all().filter(|slice| self.shortfall(peers, *slice, &down).is_some()).collect();

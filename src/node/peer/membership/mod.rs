@@ -285,7 +285,7 @@ impl Membership {
     /// dirty slices are writes that a replica has missed, as a full one does for as long as it is full. They count only
     /// while that replica is down, because it cannot report then whether it is bootstrapping.
     pub(crate) fn has_incomplete_replica(&self, peers: &Peers) -> bool {
-        let is_down = |node: NodeId| peers.state(node) == PeerState::Down;
+        let is_down = |node: NodeId| !peers.is_reachable(node);
         let must_send = |view: &ClusterView| {
             let mut targets = (0..).map(NodeId).zip(&view.has_dirty_slices);
             view.owes_slices || targets.any(|(node, is_dirty)| *is_dirty && is_down(node))
@@ -333,7 +333,7 @@ impl Membership {
 
     /// True if enough members of this node's zone can be reached for `local_quorum` requests of all keys.
     pub(crate) fn has_local_quorums(&self, peers: &Peers) -> bool {
-        let is_up = |_, node| peers.state(node) != PeerState::Down;
+        let is_up = |_, node| peers.is_reachable(node);
         self.placement.has_local_quorums(self.config.me, is_up)
     }
 

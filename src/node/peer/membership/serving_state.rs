@@ -28,7 +28,7 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::cluster::bootstrap::{Bootstrap, PendingRows};
-use crate::cluster::failure_detector::{DOWN_AFTER, SUSPECT_AFTER};
+use crate::cluster::standing::{DOWN_AFTER, SUSPECT_AFTER};
 use crate::node::messages::epoch::DrainStep;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
@@ -104,7 +104,7 @@ impl ServingGate {
     /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
     /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
     fn probe(&mut self, peers: &mut Peers, bootstrap: &Bootstrap, (w, r): (u16, u16), now: Instant) -> Connectivity {
-        let has_responded = |node: &NodeId| peers.clocks.has_sample(*node) && peers.state(*node) != PeerState::Down;
+        let has_responded = |node: &NodeId| peers.clocks.has_sample(*node) && peers.is_reachable(*node);
         let missing: Vec<NodeId> = peers.others().filter(|node| !has_responded(node)).collect();
         let is_unreachable = |node: &NodeId| {
             let has_failed_handshake = peers.peers[node.index()].has_failed_handshake;

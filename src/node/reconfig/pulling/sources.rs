@@ -13,7 +13,6 @@ use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::{Direction, Page};
 use crate::base::slices::Slices;
-use crate::cluster::PeerState;
 use crate::node::core::ClusterState;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::PeerResponse;
@@ -80,7 +79,7 @@ impl Sender {
     /// Returns the shards of this sender that may have rows of `part`.
     fn shards_for(&self, peers: &Peers, part: ShardOf) -> Result<impl Iterator<Item = ShardOf>, Interruption> {
         let shards = peers.shards(self.node);
-        if shards == 0 || peers.state(self.node) == PeerState::Down {
+        if shards == 0 || !peers.is_reachable(self.node) {
             return Err(Interruption::Failed(format!("{} cannot be reached", self.name)));
         }
         if self.receivers * usize::from(part.shards.div_ceil(shards)) > READS_PER_SHARD_MAX {

@@ -16,7 +16,6 @@ use crate::base::history::{DisplacedPage, DisplacedRequest, NEVER, PageEnd};
 use crate::base::member::NodeId;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
-use crate::cluster::PeerState;
 use crate::cluster::placement::{SliceTransfer, sendable_past_ms};
 use crate::cluster::ring::Ring;
 use crate::node::peer::link::peers::Peers;
@@ -125,7 +124,7 @@ impl Streaming {
     async fn shards_of(&self, node: NodeId, shard: u16) -> Option<Range<u16>> {
         let theirs = self.calls.call(move |(_, parts)| {
             let peers = &parts.cluster.peers;
-            let is_usable = peers.state(node) != PeerState::Down;
+            let is_usable = peers.is_reachable(node);
             // The number is 0 before the first handshake.
             Some(peers.shards(node)).filter(|count| is_usable && *count > 0)
         });

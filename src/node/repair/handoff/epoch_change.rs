@@ -6,7 +6,6 @@ use super::{ReplicaRepair, ShardHints, TargetHandoff};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
 use crate::base::slices::Slices;
-use crate::cluster::PeerState;
 use crate::data_dir::hint_row::Hint;
 use crate::node::core::ClusterState;
 use crate::node::peer::link::peers::Peers;
@@ -104,7 +103,7 @@ pub(super) fn can_process_hints(cluster: &ClusterState, node: NodeId) -> bool {
     let member_table = &cluster.peers.member_table;
     let has_left = member_table.epoch.member(member_table.name(node)).is_none()
         && member_table.epoch.number == cluster.members.placement.number;
-    member_table.own_member().is_some() && (has_left || cluster.peers.state(node) != PeerState::Down)
+    member_table.own_member().is_some() && (has_left || cluster.peers.is_reachable(node))
 }
 
 impl ReplicaRepair {

@@ -40,6 +40,7 @@ mod rollback;
 mod scans;
 mod shard_rebuild;
 mod shutdown;
+mod silent_proposer;
 mod startup;
 mod tombstone_purge;
 mod transactions;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::fixture::*;
 use crate::base::test_size::seeds;
-use crate::cluster::failure_detector::DOWN_AFTER;
+use crate::cluster::standing::DOWN_AFTER;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::World;
 

@@ -43,6 +43,8 @@ fn a_later_write_wins_over_a_future_version_that_only_its_coordinator_can_show()
         cluster.world.kill(ip_of(C));
         cluster.boot(B);
         cluster.world.run_for(SETTLE_TIME);
+        // The write takes the fast path only if A has just heard from B.
+        assert!(cluster.request(A, &get("/kv/other")).starts_with("404"));
         bugs::inject(bug);
         let written = cluster.request(A, &put("k", "later"));
         bugs::inject(None);

@@ -43,6 +43,32 @@ fn suspecting_everybody_at_once_is_caught_without_any_silence() {
     }
 }
 
+/// The put comes 0.32 s after a freeze. Its coordinator may not have pinged the frozen member since it last heard it.
+#[test]
+fn a_put_in_an_idle_cluster_does_not_rely_on_a_member_that_has_gone_quiet() {
+    let run = |seed, bug| {
+        let plan = Plan {
+            distances: vec![ms(8); 3],
+            per_second: 1,
+            kinds: vec![Kind::Overwrite],
+            silences: vec![Silence { member: A, cause: Cause::Frozen, from: ms(680), until: ms(3000) }],
+            span: ms(2000),
+            ..Plan::draw(seed)
+        };
+        let mut testbed = Testbed::start(plan);
+        // The seeds begin at different points between two pings.
+        testbed.cluster.world.run_for(ms(seed * 50 % 500));
+        testbed.began = testbed.cluster.world.now();
+        bugs::inject(bug);
+        let exchanges = testbed.run();
+        bugs::inject(None);
+        judge(&testbed, &exchanges, &mut Totals::default())
+    };
+    let is_unknown = |seed: &u64| run(*seed, Some(Bug::QuietPeerAsked)).is_err_and(|why| why.contains("unknown"));
+    let seed = (0..200).find(is_unknown).expect("some put is declined by the member that answers");
+    assert_eq!(run(seed, None), Ok(()), "SEED={seed}");
+}
+
 #[test]
 #[ignore = "long run"]
 fn a_frozen_proposer_is_not_taken_for_overload() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::cluster::failure_detector::{DOWN_AFTER, PING_INTERVAL};
+use crate::cluster::standing::{DOWN_AFTER, PING_INTERVAL};
 use crate::node::tests::client::{get, post, put};
 use crate::node::tests::cluster::fixture::put_with;
 
@@ -62,6 +62,8 @@ pub(super) enum Kind {
     /// A transaction that increments the key `orders`, and writes a new one.
     Order,
     GetOrders,
+    /// A put of a key that clients of the next member increment at the same time, so that a replica may decline it.
+    Overwrite,
 }
 
 const KINDS: [Kind; 9] = [
@@ -85,8 +87,24 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 }
 
 impl Plan {
-    /// Every tenth seed has no silence.
+    /// Every tenth seed has no silence, and every fifth an idle cluster.
     pub(super) fn draw(seed: u64) -> Plan {
+        let plan = Plan::draw_busy(seed);
+        if seed % 5 == 2 { plan.idle() } else { plan }
+    }
+
+    /// Returns this plan with so few requests that members mostly hear each other only by pings. The distances become
+    /// equal, because a change of proposers may leave an `Overwrite` unknown.
+    fn idle(mut self) -> Plan {
+        self.kinds.extend(vec![Kind::Overwrite; self.kinds.len()]);
+        Plan {
+            per_second: 1 + (self.seed % 3) as u32,
+            distances: vec![self.distances[0]; self.distances.len()],
+            ..self
+        }
+    }
+
+    fn draw_busy(seed: u64) -> Plan {
         let rng = &mut Rng::with_seed(seed);
         let members = pick(rng, &[3, 3, 3, 5]);
         let mut distances = vec![pick(rng, &[0, 500, 2_500, 10_000]); members];
@@ -142,6 +160,11 @@ impl Plan {
         format!("{name}{}", self.seed)
     }
 
+    /// Returns the key of an `Overwrite`.
+    pub(super) fn contested_key(&self, number: u64) -> String {
+        format!("contested{}-{number}", self.seed)
+    }
+
     pub(super) fn request(&self, number: u64) -> String {
         let plain = plain_key(number * 7 % PLAIN_KEYS);
         let counter = self.popular_key("counter");
@@ -159,6 +182,7 @@ impl Plan {
             Kind::Transfer => transact(&format!("other{number}")),
             Kind::Order => transact(&orders),
             Kind::GetOrders => get(&format!("/kv/{orders}")),
+            Kind::Overwrite => put(&self.contested_key(number), "0"),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::plan::{Cause, PLAIN_KEYS, Plan, Silence, ms, plain_key};
+use super::plan::{Cause, Kind, PLAIN_KEYS, Plan, Silence, ms, plain_key};
 use crate::base::time::Instant;
 use crate::cluster::ring::Member;
 use crate::node::tests::client::{get, post, put_all};
@@ -13,6 +13,9 @@ use crate::sim::rush::{Exchange, Patience, Rush};
 const MEASURING_TIME: Duration = Duration::from_secs(6);
 /// A hung disk finishes its operations at most this long after the end of its silence.
 const STEP: Duration = Duration::from_millis(50);
+/// The increments that compete with an `Overwrite` are sent during this time, in the middle of which it arrives.
+const CONTEST_TIME: Duration = Duration::from_millis(100);
+const CONTEST_PER_SECOND: u32 = 100;
 
 pub(super) struct Testbed {
     pub plan: Plan,
@@ -61,6 +64,7 @@ impl Testbed {
         let plan = self.plan.clone();
         let request = move |number| (vec![plan.request(number).into_bytes()], Patience::Closes(ms(15_000)));
         rush.offer(self.plan.per_second, self.plan.span, request);
+        self.contest_overwrites();
         self.follow_silences();
         while !rush.is_done() {
             self.cluster.world.run_for(STEP);
@@ -68,6 +72,24 @@ impl Testbed {
         let mut exchanges = rush.exchanges.take();
         exchanges.sort_by_key(|exchange| exchange.number);
         exchanges
+    }
+
+    /// Has the next member increment the key of each `Overwrite`. These increments are not judged, because a plain
+    /// write can hide their outcome even without a fault.
+    fn contest_overwrites(&self) {
+        let Testbed { plan, began, cluster } = self;
+        let count = (plan.span.as_secs_f64() * f64::from(plan.per_second)) as u32;
+        for number in (1..count).filter(|number| plan.kind_of((*number).into()) == Kind::Overwrite) {
+            let due = *began + (Duration::from_secs(1) * number / plan.per_second - CONTEST_TIME / 2);
+            let host = ip_of((number as u16 + 1) % plan.members());
+            let increment = post(&format!("/incr?key={}", plan.contested_key(number.into())), "").into_bytes();
+            let rt = cluster.client.clone();
+            cluster.client.spawn(async move {
+                rt.sleep(due.since(rt.now())).await;
+                let request = move |_| (vec![increment.clone()], Patience::Closes(ms(15_000)));
+                Rush::new(&rt, host..=host).offer(CONTEST_PER_SECOND, CONTEST_TIME, request);
+            });
+        }
     }
 
     /// Returns at the end of the last silence.

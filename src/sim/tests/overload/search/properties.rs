@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::super::*;
 use super::testbed::{Capacity, Flaw, Kind, Machines, Testbed, Work};
-use crate::cluster::failure_detector::PING_INTERVAL;
+use crate::cluster::standing::PING_INTERVAL;
 use crate::node::tests::cluster::fixture::NETWORK_TIMEOUT;
 
 const SPELL_SPAN: Duration = Duration::from_secs(5);

@@ -36,7 +36,8 @@ impl Scenario {
     fn tick(&mut self) {
         for change in self.detector.tick(ms(self.now)) {
             let Change { node, from, to, cause, lasted } = change;
-            writeln!(self.transcript, "{} {node} {from:?} -> {to:?}, {cause:?} {}", self.now, lasted.as_millis())
+            let cause = if *to == PeerState::Down { format!("{cause:?} ") } else { String::new() };
+            writeln!(self.transcript, "{} {node} {from:?} -> {to:?}, {cause}{}", self.now, lasted.as_millis())
                 .expect("a string takes all");
         }
     }
@@ -202,7 +203,7 @@ fn random_events_cause_only_allowed_transitions() {
                     if rng.u32(..100) == 0 {
                         now += rng.u64(..5000);
                     }
-                    if now - last_tick > 1000 {
+                    if now - last_tick >= 900 {
                         pause_ended = now;
                     }
                     last_tick = now;
@@ -229,7 +230,7 @@ fn random_events_cause_only_allowed_transitions() {
             if node != me {
                 let (from, to) = (before[node.index()], after[node.index()]);
                 let history = &mut history[node.index()];
-                history.record(now, event, now - last_tick > 1000);
+                history.record(now, event, now - last_tick >= 900);
                 transitions[from as usize][to as usize] += 1;
                 // Only ticks evaluate silence, so an event is checked as if there had been no silence.
                 history.check(now, from, to, now);
@@ -271,6 +272,39 @@ fn any_peer_can_go_down_and_come_back() {
             assert_eq!(scenario.detector.state(node), PeerState::Up, "seed {seed}");
         }
     }
+}
+
+#[test]
+fn a_peer_that_stops_answering_passes_through_all_standings() {
+    let mut scenario = Scenario::new(2);
+    scenario.run(1000, &[NodeId(1)]);
+    for (time, expected) in [
+        (1189, Standing::Responsive),
+        (1190, Standing::Quiet),
+        (1500, Standing::Quiet),
+        (1690, Standing::Silent),
+        (2500, Standing::Suspect),
+        (4000, Standing::Down),
+    ] {
+        scenario.run(time, &[]);
+        let detector = &mut scenario.detector;
+        if time >= 1500 {
+            assert_eq!(detector.on_ping(ms(time), NodeId(1)), time == 1500);
+        }
+        let round_trip = || Duration::from_millis(10);
+        assert_eq!(detector.standing(ms(time), NodeId(1), round_trip), expected, "at {time}");
+        assert_eq!(detector.standing(ms(time), ME, round_trip), Standing::Responsive);
+    }
+}
+
+#[test]
+fn a_replica_is_hung_only_while_it_stores_nothing() {
+    let mut detector = FailureDetector::new(2, ME, ms(0));
+    detector.on_stored(ms(150), ME);
+    assert!(!detector.on_late(ms(300), ME) && !detector.is_hung(ME));
+    assert!(detector.on_late(ms(600), ME) && detector.is_hung(ME));
+    detector.on_stored(ms(2700), ME);
+    assert!(!detector.is_hung(ME));
 }
 
 #[test]

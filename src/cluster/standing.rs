@@ -1,41 +1,36 @@
-//! Pure. The failure detector: classifies each peer as Up, Suspect or Down, from the messages received and the
-//! connection attempts that failed.
+//! Pure. How a peer stands, from what one core has heard of it (docs/internals/replication.md#failure-detection).
 //!
-//! ```text
-//! Up           silent for 1.5 s                                                    -> Suspect
-//! Suspect      any message received                                                -> Up
-//! Up, Suspect  silent for 3 s, two failed connects in a row, or one after a loss   -> Down
-//! Down         2 pongs in a row; 4 if this is the third outage within 30 s         -> Up
-//! ```
+//! A core pings each peer every 500 ms, and any response counts as hearing from it. A peer that stops answering moves
+//! down this table. A *moment* is 150 ms plus four round trips.
 //!
-//! Requests go to both Up and Suspect peers, but do not wait for a Suspect peer if another replica can answer. A Down
-//! peer gets hints instead of writes. The driver keeps connecting to it and pinging it, which is how it becomes Up
-//! again.
+//! | [`Standing`] | Nothing heard for | Reads and scans | Plain writes | Proposals for its keys |
+//! |---|---|---|---|---|
+//! | Responsive | less than a moment | ask it | ask it to confirm their version | are forwarded to it |
+//! | Quiet | a moment | ask it | get their version without relying on it | ping it, and are held |
+//! | Silent | a moment after a ping | scans replace it | as for Quiet | are held |
+//! | Suspect | 1.5 s | prefer other replicas | as for Quiet | go to the next replica |
+//! | Down | 3 s, or no link is open | leave it out | store a hint for it | go to the next replica |
 //!
-//! At startup, every peer is assumed to be Up for 3 s, during which only failed connection attempts count against it.
-//! Members start one after another, and a node that began with all peers Down could serve nothing. A peer that has sent
-//! nothing by then is Down.
+//! A write sends its row to every replica that is not Down, and is done as soon as enough have stored it. A read or
+//! write that waits for a peer is hedged: after some milliseconds it also asks another replica. Quiet is no sign of
+//! trouble, because the peers of an idle core are Quiet between its pings. Operators see the first three rows as `up`
+//! ([`PeerState`]).
 //!
-//! The thresholds are fixed, rather than computed by a phi accrual detector. Pings are sent every 500 ms by a local
-//! timer, over loopback or a LAN, so the intervals that phi would learn have almost no variance. That would make it
-//! oversensitive, and one stall would make it insensitive for as long as the stall is remembered. Two fixed numbers are
-//! also easier to explain to an operator.
+//! Any response makes a peer Responsive again, unless it is Down. It then has to answer two pings in a row, or four
+//! after its third outage within 30 s. A peer is Down at once if connections to it fail twice in a row. After a start,
+//! one that has not been heard yet is never Suspect, because members start one after another.
 //!
-//! A pause of the local process must not count against its peers. When `tick` comes more than 500 ms late, the silence
-//! of all peers is counted from zero again. A connection failure that is reported before that tick is ignored too,
-//! because the attempt may have timed out only because this process was paused. Later failures count as usual. The
-//! drawback is that a core whose ticks are always that late detects a dead peer only by failed connection attempts.
+//! A peer that answers may also be one of these:
 //!
-//! The detector also remembers *absences*, which are silences so long that some member may have suspected the other
-//! side. Members notice the end of one at different times, so proposers then take turns with care (`cas::route`).
+//! | It is | If | Then |
+//! |---|---|---|
+//! | slow | it takes twice as long as the fastest peer (`latency`) | reads and writes ask it last |
+//! | persistently slow | it has been slow for 1 to 4 s ([`Pace`]) | it does not propose, if a majority is faster |
+//! | hung | a round has waited 300 ms, and it has stored nothing | rounds with a majority do not wait for it |
+//! | lately absent | within the last 5 s, it was unheard for 0.9 s | it gets its keys back with care (`cas::route`) |
 //!
-//! Invariants:
-//! - A node is always Up to itself.
-//! - Only `tick` evaluates silence, so the driver must deliver the messages that wait in its sockets before it ticks.
-//! - Only pongs bring a peer back from Down.
-//!
-//! The detector does not send pings, own connections or change which nodes are replicas. Each core has its own
-//! detector, so two cores of a node may briefly disagree.
+//! Each core judges for itself, so two cores may disagree. A wrong judgement costs time or hints, or leaves the outcome
+//! of a write unknown, but never makes an answer wrong.
 
 use std::time::Duration;
 
@@ -46,21 +41,26 @@ use crate::base::time::Instant;
 
 /// The interval between two pings to a peer, and the longest interval between two ticks.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a request that waits for a peer looks at its standing again.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The silence after which a peer is Quiet, in addition to `QUIET_ROUND_TRIPS`. From a round trip of 90 ms on, the
+/// regular pings keep a peer Responsive, so requests pay for an additional round trip only where it is cheap.
+const QUIET_AFTER: Duration = Duration::from_millis(150);
+const QUIET_ROUND_TRIPS: u32 = 4;
+/// A replica is hung if a Paxos round has waited this long for it, and it has stored no other proposal meanwhile.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_millis(300);
+/// The silence after which a member is absent. Another core may have last heard from it a `PING_INTERVAL` earlier, and
+/// is then about to suspect it. A core that has not ticked for this long was paused, and so was absent itself.
+const ABSENT_AFTER: Duration = Duration::from_millis(900);
 /// The silence after which a peer is Suspect: two pings have gone unanswered, and the third is due.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
 /// The silence after which a peer is Down. This is also how long a peer is assumed to be Up after startup.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// The silence after which a peer is absent. The other side may have heard nothing for another `PING_INTERVAL`, and is
-/// then about to suspect this node.
-const ABSENT_AFTER: Duration = Duration::from_millis(900);
 /// How long after an absence some members may still regard the returned one as down: they reconnect within 2 s, and
 /// then await up to four pongs.
 const RETURN_PERIOD: Duration = Duration::from_secs(5);
-/// If two ticks are more than `PING_INTERVAL` plus this apart, the local process was paused.
-pub(crate) const TICK_LATE_MAX: Duration = Duration::from_millis(500);
-/// The number of consecutive failed connection attempts that makes a peer Down at once. A single failure may be due to
-/// a restart.
-const CONNECT_FAILURES_MAX: u8 = 2;
+/// The number of connection failures in a row that makes a peer Down at once. A single one may be due to a restart.
+const FAILURES_MAX: u8 = 2;
 /// The number of consecutive pongs that makes a Down peer Up. A single pong may be the last sign of a dying connection.
 pub(crate) const PONGS_TO_RETURN: u8 = 2;
 /// The number of consecutive pongs that makes a flapping peer Up. It is higher because each return costs a replay of
@@ -70,13 +70,58 @@ pub(crate) const PONGS_TO_RETURN_FLAPPING: u8 = 2 * PONGS_TO_RETURN;
 const FLAP_DOWNS: usize = 3;
 const FLAP_WINDOW: Duration = Duration::from_secs(30);
 
-// A local stall that is just too short to count as a pause, added to the wait for a pong that was almost due, must
-// never make a peer Down.
-const _: () = assert!(
-    2 * PING_INTERVAL.as_millis() + TICK_LATE_MAX.as_millis() < DOWN_AFTER.as_millis()
-        && SUSPECT_AFTER.as_millis() < DOWN_AFTER.as_millis()
-        && ABSENT_AFTER.as_millis() + PING_INTERVAL.as_millis() < SUSPECT_AFTER.as_millis()
-);
+// A local stall that is just too short to count as a pause, added to the wait for a pong that was almost due, must not
+// make a peer Suspect.
+const _: () = assert!(ABSENT_AFTER.as_millis() + PING_INTERVAL.as_millis() < SUSPECT_AFTER.as_millis());
+
+/// Whether a peer still answers, from the best case to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    Responsive,
+    /// It has not been heard for a moment, perhaps only because it was not asked.
+    Quiet,
+    /// It has left a ping unanswered for a moment.
+    Silent,
+    Suspect,
+    Down,
+}
+
+impl Standing {
+    /// True if the peer may be sent a write whose outcome is unknown unless this very peer answers.
+    pub(crate) fn may_be_relied_on(self) -> bool {
+        self == Standing::Responsive
+    }
+
+    /// True if nothing suggests that the peer has stopped, so that a request has no reason to prefer another replica.
+    pub(crate) fn is_expected_to_answer(self) -> bool {
+        self <= Standing::Quiet
+    }
+
+    /// True if the peer remains the proposer of its keys. A short stall must not bring in a second proposer.
+    pub(crate) fn may_propose(self) -> bool {
+        self <= Standing::Silent
+    }
+
+    /// True if the peer does not answer but is still sent requests, which then wait although nothing is overloaded.
+    pub(crate) fn holds_up_requests(self) -> bool {
+        matches!(self, Standing::Silent | Standing::Suspect)
+    }
+}
+
+/// How fast a peer has been over the last seconds, compared with the other peers, from the best case to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pace {
+    Usual,
+    /// It is persistently slow, but only for requests that need its disk.
+    SlowDisk,
+    /// It is persistently slow even for pings.
+    Distant,
+}
+
+/// Returns the *moment* of the table: how long a peer with this round trip may be unheard before it is in doubt.
+pub(super) fn quiet_after(round_trip: Duration) -> Duration {
+    QUIET_AFTER + QUIET_ROUND_TRIPS * round_trip
+}
 
 /// An observation about a peer, made by this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,21 +137,15 @@ pub(crate) enum Event {
     Lost,
 }
 
-/// The reason why a peer's state changed.
+/// The reason why a peer is Down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Nothing was received for `SUSPECT_AFTER` or `DOWN_AFTER`.
+    /// It has stopped answering.
     Silent,
     /// Nothing has been received since startup.
     NeverHeard,
-    /// Consecutive connection attempts failed.
+    /// Connections to it have failed.
     Refused,
-    /// The connection was lost, and the next connection attempt failed.
-    Lost,
-    /// A Suspect peer sent a message.
-    Heard,
-    /// A Down peer answered enough consecutive pings.
-    Pongs,
 }
 
 /// A change of a peer's state, to be logged.
@@ -115,16 +154,17 @@ pub(crate) struct Change {
     pub node: NodeId,
     pub from: PeerState,
     pub to: PeerState,
+    /// It has a meaning only if `to` is Down.
     pub cause: Cause,
     /// If the peer was Down, the duration of the outage. Otherwise the time since its last message.
     pub lasted: Duration,
 }
 
-/// One core's failure detector for all peers. Only that core calls it.
+/// What one core has heard of all peers. It sends no pings itself, and owns no connections.
 #[derive(Debug)]
 pub(crate) struct FailureDetector {
     me: NodeId,
-    /// The state of each member, indexed by [`NodeId`]. The entry of this node is unused.
+    /// The state of each member, indexed by [`NodeId`]. This node is always Up, but its replica can be hung.
     peers: Vec<Peer>,
     /// The time of the last tick.
     last_tick: Instant,
@@ -136,7 +176,6 @@ pub(crate) struct FailureDetector {
 #[derive(Clone, Debug)]
 struct Peer {
     state: PeerState,
-    cause: Cause,
     /// The state that the last tick reported.
     reported: PeerState,
     /// The start of the current silence: the peer's last message, the end of a local pause, or startup.
@@ -147,15 +186,16 @@ struct Peer {
     absent_at: Option<Instant>,
     /// True once anything has been received from the peer.
     has_responded: bool,
-    /// True if a connection was lost since the peer's last message.
-    lost: bool,
-    /// The number of failed connection attempts since the peer's last message.
-    connect_failures: u8,
+    /// The number of failed connection attempts since the peer's last message. A lost connection counts as the first.
+    failures: u8,
     /// The number of consecutive pongs while the peer is Down.
     pongs: u8,
     pongs_to_return: u8,
     /// The times at which the peer last went Down, newest first.
     downs: [Option<Instant>; FLAP_DOWNS],
+    /// When the replica last stored a proposal.
+    stored_at: Option<Instant>,
+    is_hung: bool,
 }
 
 impl FailureDetector {
@@ -183,15 +223,16 @@ impl FailureDetector {
         self.peers[node.index()].state
     }
 
-    /// Returns how long nothing has been received from a peer.
-    pub(crate) fn silence(&self, now: Instant, node: NodeId) -> Duration {
-        now.since(self.peers[node.index()].silent_since)
-    }
-
-    /// Returns when a peer was first pinged in its current silence, if it was.
-    pub(crate) fn pinged_at(&self, node: NodeId) -> Option<Instant> {
+    /// Returns the standing of a member to which a link is open. `round_trip` is called only if its result matters.
+    #[inline]
+    pub(crate) fn standing(&self, now: Instant, node: NodeId, round_trip: impl FnOnce() -> Duration) -> Standing {
         let peer = &self.peers[node.index()];
-        Some(peer.pinged_at).filter(|at| *at > peer.silent_since)
+        match peer.state {
+            PeerState::Down => Standing::Down,
+            PeerState::Suspect => Standing::Suspect,
+            PeerState::Up if node == self.me || now < peer.silent_since + QUIET_AFTER => Standing::Responsive,
+            PeerState::Up => peer.standing_while_up(now, quiet_after(round_trip())),
+        }
     }
 
     /// True if a peer is absent, or was within the `RETURN_PERIOD`.
@@ -205,9 +246,36 @@ impl FailureDetector {
         if self.is_absent(now) { Some(now) } else { self.absent_at.filter(|at| now.since(*at) < RETURN_PERIOD) }
     }
 
-    /// Records that a ping is being sent.
-    pub(crate) fn on_ping(&mut self, now: Instant, node: NodeId) {
-        self.peers[node.index()].pinged_at = self.pinged_at(node).unwrap_or(now);
+    /// Records that a ping is being sent. Returns true if it is the first since the peer was last heard.
+    pub(crate) fn on_ping(&mut self, now: Instant, node: NodeId) -> bool {
+        let peer = &mut self.peers[node.index()];
+        let is_first = !peer.is_pinged();
+        if is_first {
+            peer.pinged_at = now;
+        }
+        is_first
+    }
+
+    /// True if Paxos rounds that have their majority no longer wait for this replica, which may be the local one.
+    ///
+    /// A round usually waits for the replicas at which its clients are connected, so that they can read their writes
+    /// there. A disk that only has a queue is not hung: unless rounds waited for it, its queue would keep growing.
+    pub(crate) fn is_hung(&self, node: NodeId) -> bool {
+        self.peers[node.index()].is_hung
+    }
+
+    /// Records that a replica has stored a proposal, or any write that has passed its deadline.
+    pub(crate) fn on_stored(&mut self, now: Instant, node: NodeId) {
+        let peer = &mut self.peers[node.index()];
+        peer.stored_at = Some(now);
+        peer.is_hung = false;
+    }
+
+    /// Records that a round has waited `HUNG_AFTER` for a replica. Returns true if that replica is hung.
+    pub(crate) fn on_late(&mut self, now: Instant, node: NodeId) -> bool {
+        let peer = &mut self.peers[node.index()];
+        peer.is_hung = peer.stored_at.is_none_or(|at| now.since(at) >= HUNG_AFTER);
+        peer.is_hung
     }
 
     /// Handles an event. A resulting change takes effect at once, and is reported by the next tick. Events about this
@@ -222,17 +290,18 @@ impl FailureDetector {
         match event {
             Event::Heard => peer.on_message(now),
             Event::Pong => peer.on_pong(now),
+            // The attempt may have timed out only because this process was paused.
             Event::Refused if was_paused => {}
             Event::Refused => peer.on_connect_failure(now),
             Event::Lost => {
-                peer.lost = true;
+                peer.failures = peer.failures.max(1);
                 peer.pongs = 0;
             }
         }
     }
 
     /// Evaluates silence, and returns the changes since the last tick, at most one for each peer. Must be called no
-    /// later than [`FailureDetector::wake_at`].
+    /// later than [`FailureDetector::wake_at`], and after the messages that wait in the sockets have been delivered.
     pub(crate) fn tick(&mut self, now: Instant) -> &[Change] {
         let was_paused = self.was_paused(now);
         self.absent_at = self.own_absence(now);
@@ -243,7 +312,7 @@ impl FailureDetector {
                 continue;
             }
             if was_paused {
-                // A Suspect peer stays Suspect until it sends something. Only its silence is reset.
+                // A pause of this process must not count against its peers. One that is Suspect already stays so.
                 peer.silent_since = peer.silent_since.max(now);
             }
             peer.check_silence(now);
@@ -255,7 +324,7 @@ impl FailureDetector {
                     node: NodeId(index as u16),
                     from: peer.reported,
                     to: peer.state,
-                    cause: peer.cause,
+                    cause: peer.cause(),
                     lasted: now.since(match (peer.reported, peer.downs[0]) {
                         (PeerState::Down, Some(down_since)) => down_since,
                         _ => peer.silent_since,
@@ -285,13 +354,13 @@ impl FailureDetector {
 
     /// True if this node has just been paused, or is cut off from all the peers that it has had.
     fn is_absent(&self, now: Instant) -> bool {
-        let is_alone = now.since(self.last_tick) >= ABSENT_AFTER || self.others().all(|peer| peer.is_absent(now));
+        let is_alone = self.was_paused(now) || self.others().all(|peer| peer.is_absent(now));
         is_alone && self.others().any(|peer| peer.has_responded)
     }
 
     /// True if the last tick is so long ago that the local process must have been paused.
     fn was_paused(&self, now: Instant) -> bool {
-        now.since(self.last_tick) > PING_INTERVAL + TICK_LATE_MAX
+        now.since(self.last_tick) >= ABSENT_AFTER
     }
 }
 
@@ -299,17 +368,32 @@ impl Peer {
     fn new(now: Instant) -> Peer {
         Peer {
             state: PeerState::Up,
-            cause: Cause::Heard,
             reported: PeerState::Up,
             silent_since: now,
             pinged_at: now,
             absent_at: None,
             has_responded: false,
-            lost: false,
-            connect_failures: 0,
+            failures: 0,
             pongs: 0,
             pongs_to_return: PONGS_TO_RETURN,
             downs: [None; FLAP_DOWNS],
+            stored_at: None,
+            is_hung: false,
+        }
+    }
+
+    /// True if the peer has been pinged since it was last heard.
+    fn is_pinged(&self) -> bool {
+        self.pinged_at > self.silent_since
+    }
+
+    fn standing_while_up(&self, now: Instant, moment: Duration) -> Standing {
+        if now.since(self.silent_since) < moment {
+            Standing::Responsive
+        } else if self.is_pinged() && now.since(self.pinged_at) >= moment {
+            Standing::Silent
+        } else {
+            Standing::Quiet
         }
     }
 
@@ -320,10 +404,9 @@ impl Peer {
     fn on_message(&mut self, now: Instant) {
         self.silent_since = self.silent_since.max(now);
         self.has_responded = true;
-        self.lost = false;
-        self.connect_failures = 0;
+        self.failures = 0;
         if self.state == PeerState::Suspect {
-            self.set_state(PeerState::Up, Cause::Heard);
+            self.state = PeerState::Up;
         }
     }
 
@@ -332,7 +415,7 @@ impl Peer {
             let in_a_row = now.since(self.silent_since) < SUSPECT_AFTER;
             self.pongs = if in_a_row { self.pongs + 1 } else { 1 };
             if self.pongs >= self.pongs_to_return {
-                self.set_state(PeerState::Up, Cause::Pongs);
+                self.state = PeerState::Up;
             }
         }
         self.on_message(now);
@@ -340,22 +423,27 @@ impl Peer {
 
     fn on_connect_failure(&mut self, now: Instant) {
         self.pongs = 0;
-        self.connect_failures = self.connect_failures.saturating_add(1);
-        if self.lost {
-            self.mark_down(now, Cause::Lost);
-        } else if self.connect_failures >= CONNECT_FAILURES_MAX {
-            self.mark_down(now, Cause::Refused);
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= FAILURES_MAX {
+            self.mark_down(now);
         }
     }
 
     fn check_silence(&mut self, now: Instant) {
-        if self.silence_deadline().is_none_or(|at| now < at) {
-            return;
+        if now.since(self.silent_since) >= DOWN_AFTER {
+            self.mark_down(now);
+        } else if self.silence_deadline().is_some_and(|at| at <= now) {
+            self.state = PeerState::Suspect;
         }
-        match (self.has_responded, now.since(self.silent_since) >= DOWN_AFTER) {
-            (false, _) => self.mark_down(now, Cause::NeverHeard),
-            (true, true) => self.mark_down(now, Cause::Silent),
-            (true, false) => self.set_state(PeerState::Suspect, Cause::Silent),
+    }
+
+    fn cause(&self) -> Cause {
+        if self.failures >= FAILURES_MAX {
+            Cause::Refused
+        } else if self.has_responded {
+            Cause::Silent
+        } else {
+            Cause::NeverHeard
         }
     }
 
@@ -368,7 +456,7 @@ impl Peer {
         }
     }
 
-    fn mark_down(&mut self, now: Instant, cause: Cause) {
+    fn mark_down(&mut self, now: Instant) {
         if self.state == PeerState::Down {
             return;
         }
@@ -377,12 +465,7 @@ impl Peer {
         let flapping = self.downs[FLAP_DOWNS - 1].is_some_and(|at| now.since(at) <= FLAP_WINDOW);
         self.pongs_to_return = if flapping { PONGS_TO_RETURN_FLAPPING } else { PONGS_TO_RETURN };
         self.pongs = 0;
-        self.set_state(PeerState::Down, cause);
-    }
-
-    fn set_state(&mut self, to: PeerState, cause: Cause) {
-        self.state = to;
-        self.cause = cause;
+        self.state = PeerState::Down;
     }
 }
 
