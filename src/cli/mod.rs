@@ -3,31 +3,22 @@
 //! Without a subcommand, the program loads the settings from flags, the environment and `.env`, validates them, and
 //! runs a node. A failure is printed as one `error:` line and one `hint:` line, and determines the exit code.
 //!
-//! | Subcommand | Module | Purpose |
-//! |---|---|---|
-//! | none | `server` | runs a node |
-//! | `get`, `put`, `del`, `scan`, `ls`, `du`, `watch` | `client` | read and write through a running node |
-//! | `txn` | `client` | sends a transaction |
-//! | `incr`, `expire`, `lock` | `client` | update counters and expiries, and run a command under a lock |
-//! | `export`, `import`, `backup` | `client` | transfer all data |
-//! | `cluster` | `client` | shows and changes the members |
-//! | `top` | `client` | shows the busiest keys and clients |
-//! | `config` | `client` | shows the settings in force |
-//! | `dev` | `commands` | runs a cluster on this machine |
-//! | `bench` | `bench` | generates load |
-//! | `status` | `commands` | shows the state of running nodes |
-//! | `verify` | `commands` | checks the consistency guarantees of a live cluster |
-//! | `sim` | `commands` | runs simulated clusters |
-//! | `check` | `offline` | finds corruption in the files of a stopped node |
-//! | `salvage` | `offline` | copies the readable data to a new directory |
-//! | `reshard` | `offline` | copies a data directory to a different number of shards |
-//! | `restore` | `backups` | creates a data directory from a backup |
-//! | `completion` | `commands` | prints a shell completion script |
-//!
 //! A node exits with 0 after a requested shutdown, 1 if it cannot start, 2 on a usage error, 74 if the disk or the
 //! network fails while it serves, 78 if `IO_BACKEND` requires io_uring and that is unavailable, 130 after a second
 //! signal, and 134 (SIGABRT) on a bug or an unresponsive core. The exit codes of `bench` are in its help text, and
 //! those of the other subcommands are in their modules.
+//!
+//! Each subcommand has one file, or one folder if it is large. `COMMANDS` lists them all. Those in `client` talk to
+//! running nodes, those in `offline` and `backups` work on directories, and those in `commands` stand alone.
+//!
+//! # Adding a command
+//!
+//! 1. Copy `client/expire.rs`, and declare the new module. The fields of its struct are the operands and flags, and the
+//!    comment of a flag is its line in the help text. A `value_parser` returns the value, or what would be allowed.
+//! 2. Implement `Command`: `HELP` has the rest of the help text, and `run` does the work. A field of the type
+//!    `Connection` adds `-url`, `-timeout` and `-q`, and makes the client.
+//! 3. Add a line to `COMMANDS`. That gives the command `-help`, shell completion and suggestions.
+//! 4. Run `UPDATE=1 cargo test --lib cli::`, which writes its help text to `tests/golden/help`.
 
 pub(crate) mod args;
 mod backups;
@@ -47,16 +38,80 @@ use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 
-use self::args::flag::Syntax;
 use self::args::overview::{overview, requested_topic};
-use self::args::subcommand::{expand_help_and_version, move_command_first};
+use self::args::subcommand::{Subcommand, command, expand_help_and_version, move_command_first, node_flag};
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
 use crate::data_dir::DirError;
 use crate::rt::log::journald;
 
+/// All subcommands, in the order of the help text. Each has its name, its usage, its purpose, and its synonyms.
+#[rustfmt::skip]
+static COMMANDS: &[Subcommand] = &[
+    command::<client::get::Get>("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
+    command::<client::put::Put>("put", "kvstore put KEY [VALUE]", "store a value",
+        &["set", "write", "store", "add", "insert"]),
+    command::<client::del::Del>("del", "kvstore del KEY..", "delete keys",
+        &["delete", "remove", "rm", "unset", "erase"]),
+    command::<client::scan::Scan>("scan", "kvstore scan [PREFIX]", "list keys and values",
+        &["list", "keys", "range", "find"]),
+    command::<client::ls::Ls>("ls", "kvstore ls [PREFIX]", "list one level of keys", &["dir"]),
+    command::<client::du::Du>("du", "kvstore du [PREFIX]", "show which keys take the space", &["size", "bigkeys"]),
+    command::<client::watch::Watch>("watch", "kvstore watch [PREFIX]", "print changes as they happen",
+        &["follow", "subscribe", "tail"]),
+    command::<client::incr::Incr>("incr", "kvstore incr KEY", "add to a counter",
+        &["increment", "incrby", "decr", "decrement"]),
+    command::<client::expire::Expire>("expire", "kvstore expire KEY TTL", "set or remove the expiry of a key",
+        &["ttl", "touch", "persist"]),
+    command::<client::txn::Txn>("txn", "kvstore txn < FILE", "read and write several keys atomically",
+        &["transaction", "transact", "tx", "multi"]),
+    command::<client::lock::Lock>("lock", "kvstore lock NAME -- COMMAND..", "run a command while holding a lock",
+        &["flock", "mutex", "lease"]),
+    command::<client::history::History>("history", "kvstore history KEY", "list the earlier values of a key",
+        &["log", "revisions"]),
+    command::<client::revert::Revert>("revert", "kvstore revert -to TIME KEY", "undo the writes to a key or a prefix",
+        &["undo", "rollback"]),
+    command::<client::export::Export>("export", "kvstore export > FILE", "print all rows", &["dump"]),
+    command::<client::import::Import>("import", "kvstore import < FILE", "store rows from a file", &[]),
+    command::<client::backup::Backup>("backup", "kvstore backup -to DIR [URL]", "back up a running cluster",
+        &["snapshot"]),
+    command::<backups::restore::Restore>("restore", "kvstore restore DIR DATA_DIR", "restore one member from a backup",
+        &["recover"]),
+    command::<client::cluster::Cluster>("cluster", "kvstore cluster [add ..]", "show and change the members",
+        &["member", "members", "nodes", "ring"]),
+    command::<commands::status::Status>("status", "kvstore status [URL..]", "show the state of nodes",
+        &["state", "health", "ping"]),
+    command::<client::top::TopCommand>("top", "kvstore top [URL..]", "show the busiest keys and clients",
+        &["hot", "hotkeys", "monitor"]),
+    command::<client::config::Config>("config", "kvstore config [URL..]", "show the settings in force",
+        &["settings", "configuration", "env"]),
+    command::<client::compact::Compact>("compact", "kvstore compact [URL..]", "free the disk space of deleted values",
+        &["vacuum", "defrag", "gc", "reclaim"]),
+    command::<client::repair::Repair>("repair", "kvstore repair [URL..]", "compare all rows with the other replicas",
+        &["scrub", "sync"]),
+    command::<commands::dev::Dev>("dev", "kvstore dev", "run a cluster on this machine",
+        &["demo", "playground", "local"]),
+    command::<bench::Bench>("bench", "kvstore bench [flags] URL..", "run a benchmark", &["benchmark", "load"]),
+    command::<commands::verify::Verify>("verify", "kvstore verify URL..",
+        "check the consistency guarantees of a running cluster", &[]),
+    command::<commands::sim::Sim>("sim", "kvstore sim -seed N", "run a simulated cluster", &["simulate"]),
+    command::<offline::check::Check>("check", "kvstore check DIR", "check the files of a stopped node for damage",
+        &["fsck"]),
+    command::<offline::salvage::Salvage>("salvage", "kvstore salvage DIR OUT",
+        "copy the readable data to a new directory", &["rescue"]),
+    command::<offline::reshard::Reshard>("reshard", "kvstore reshard -shards N DIR OUT",
+        "copy a stopped node to a directory with N shards", &["resize", "repartition", "split"]),
+    command::<commands::completion::Completion>("completion", "kvstore completion SHELL",
+        "print a completion script for bash, zsh or fish", &["complete"]),
+    node_flag("help", "kvstore help COMMAND", "print the usage and the flags of a command", &["usage", "commands"]),
+    node_flag("version", "kvstore version", "print the version", &[]),
+];
+
+/// The only subcommand of a subcommand that has flags of its own.
+static BENCH_COMPARE: Subcommand = command::<bench::compare::Compare>("bench compare", "", "", &[]);
+
 /// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StartError {
     pub error: String,
     pub hint: String,
@@ -87,6 +142,15 @@ impl StartError {
     /// Creates a usage error, with exit code 2.
     pub(crate) fn usage(error: impl Into<String>, hint: impl Into<String>) -> StartError {
         StartError { exit: 2, ..StartError::new(error, hint) }
+    }
+
+    fn is_usage(&self) -> bool {
+        self.exit == 2
+    }
+
+    /// Adds a hint, unless the error has one.
+    fn or_hint(self, hint: &str) -> StartError {
+        if self.hint.is_empty() { StartError { hint: hint.to_owned(), ..self } } else { self }
     }
 }
 
@@ -136,36 +200,15 @@ fn install_panic_hook() {
 /// Runs the subcommand that the command line names, or a node if it names none.
 fn dispatch() -> Result<ExitCode, StartError> {
     let mut argv: Vec<OsString> = std::env::args_os().skip(1).collect();
-    move_command_first(&mut argv, commands::completion::syntax_of);
+    move_command_first(&mut argv);
     let out = &mut std::io::stdout();
-    if let Some(text) = requested_topic(&argv) {
+    if let Some(text) = requested_topic(&argv).or_else(|| commands::completion::requested_candidates(&argv)) {
         print_to(out, &text);
         return Ok(ExitCode::SUCCESS);
     }
     let argv = expand_help_and_version(argv);
-    if let Some((command, rest)) = client::command(&argv) {
-        return client::run(command, rest);
-    }
-    let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>().map_err(|bad| {
-        StartError::usage(format!("argument {bad:?} is not valid UTF-8"), "kvstore help settings lists all flags")
-    })?;
-    match argv.split_first().map(|(word, rest)| (&**word, rest)) {
-        Some(("sim", rest)) => {
-            return match help_if_requested(rest, &args::sim_syntax(), out) {
-                Some(code) => Ok(code),
-                None => Ok(commands::sim::simulate(args::parse_sim_args(rest)?, out)),
-            };
-        }
-        Some(("bench", rest)) => return bench::bench(rest),
-        Some(("dev", rest)) => return commands::dev::dev(rest, out),
-        Some(("verify", rest)) => return commands::verify::verify(rest, out),
-        Some(("status", rest)) => return commands::status::status(rest, out),
-        Some(("completion", rest)) => return commands::completion::completion(rest, out),
-        Some(("check", rest)) => return offline::check::check(rest, out),
-        Some(("salvage", rest)) => return offline::salvage::salvage(rest, out),
-        Some(("restore", rest)) => return backups::restore::restore(rest, out),
-        Some(("reshard", rest)) => return offline::reshard::reshard(rest, out),
-        _ => {}
+    if let Some((Subcommand { name, run: Some(run), .. }, rest)) = find_command(&argv) {
+        return run(name, rest);
     }
     let args = args::parse(&argv)?;
     if args.help {
@@ -185,6 +228,15 @@ fn dispatch() -> Result<ExitCode, StartError> {
     server::serve::run_node(&settings, &warnings)
 }
 
+/// Returns the subcommand that `argv` begins with, and the arguments after it.
+fn find_command(argv: &[OsString]) -> Option<(&'static Subcommand, &[OsString])> {
+    match argv {
+        [first, second, rest @ ..] if first == "bench" && second == "compare" => Some((&BENCH_COMPARE, rest)),
+        [first, rest @ ..] => Some((COMMANDS.iter().find(|command| first == command.name)?, rest)),
+        [] => None,
+    }
+}
+
 /// Version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -195,16 +247,6 @@ fn invalid_setting(bad: BadValue) -> StartError {
         Source::Flag(_) => StartError::usage(bad.to_string(), hint),
         _ => StartError::new(bad.to_string(), hint),
     }
-}
-
-/// Prints the help text and returns the exit code if `argv` contains a help flag, whatever else it contains. This is
-/// for commands that take no keys or values, so that `-h` cannot mean anything else.
-fn help_if_requested(argv: &[String], syntax: &Syntax, out: &mut dyn Write) -> Option<ExitCode> {
-    let is_help_flag = |arg: &String| ["-h", "-help", "--help"].contains(&&**arg);
-    argv.iter().any(is_help_flag).then(|| {
-        print_to(out, &syntax.help());
-        ExitCode::SUCCESS
-    })
 }
 
 /// Writes the result of a command. A pipe that the reader has closed is not an error, but a full disk is.

@@ -7,6 +7,7 @@ mod natural;
 mod prefixes;
 mod rotation;
 mod silence;
+mod usage;
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,19 +1,23 @@
-//! Pure. Command lines. Every command describes its flags in a table (`flag`), from which one parser (`parser`), one
-//! help printer (`help_text`) and shell completion work. This file has the command lines of a node and of `sim`.
+//! Command lines. clap derives the flags of each `command`, and `parser`, `help_text` and shell completion work from
+//! them. This file has the command line of a node, most of whose flags come from the settings table.
 
-pub(super) mod flag;
-mod help_text;
+pub(super) mod command;
+pub(super) mod help_text;
 pub(super) mod overview;
-pub(super) mod parser;
+mod parser;
 pub(super) mod shell;
 pub(super) mod subcommand;
 mod suggest;
 pub(crate) mod url;
 
-use std::ops::Range;
+use std::ffi::OsStr;
 
-use self::flag::{Flag, HELP, Operands, Syntax, flag, switch};
-use self::parser::ArgError;
+use clap::{Arg, Args as _, FromArgMatches};
+
+pub(super) use self::command::{Command, QUIET, usual_error};
+pub(super) use self::help_text::{Help, SharedFlag};
+pub(super) use self::parser::{ArgError, SINGLE_VALUED, usage_error};
+use self::parser::{as_switch, with_go_conventions};
 use self::subcommand::nearest_command;
 use self::suggest::flag_for_synonym;
 use super::StartError;
@@ -21,116 +25,52 @@ use super::config::join::join_hint;
 use super::config::settings::{SETTINGS, Setting};
 use crate::cli::config::names::nearest_setting;
 
-pub(super) use self::parser::{describe_error, normalize_flags};
-
 /// The parsed command line of a node.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Args {
-    pub help: bool,
-    pub version: bool,
-    /// The file to read instead of `.env`.
+    /// file of NAME=value lines [.env]
+    #[arg(long, value_name = "path")]
     pub env_file: Option<String>,
+    /// print the version and exit
+    #[arg(long)]
+    pub version: bool,
+    /// print this help and exit; also -h
+    #[arg(long)]
+    pub help: bool,
     /// The (flag, value) pairs, not yet validated, in the order of the settings table.
+    #[arg(skip)]
     pub values: Vec<(&'static str, String)>,
 }
 
 /// Parses `argv` (without the program name).
-pub(crate) fn parse(argv: &[String]) -> Result<Args, StartError> {
-    let line = node_syntax().try_parse(argv, ALL_FLAGS).map_err(|error| usage_error(error, argv))?;
-    // Defaults are left out, because a flag overrides the environment and a default does not.
-    let given = |name: &str| line.texts(name).pop().map(str::to_owned);
+pub(crate) fn parse(argv: &[impl AsRef<OsStr>]) -> Result<Args, StartError> {
+    let matches = parser::parse(node_flags(), argv).map_err(|error| explain(error, argv))?;
     let names = SETTINGS.iter().filter_map(|row| row.flag);
-    Ok(Args {
-        help: line.is_on("help")?,
-        version: line.is_on("version")?,
-        env_file: given("env-file"),
-        values: names.filter_map(|name| Some((name, given(name)?))).collect(),
-    })
+    let values = names.filter_map(|name| Some((name, matches.get_one::<String>(name)?.clone()))).collect();
+    Ok(Args { values, ..Args::from_arg_matches(&matches).expect("the flags are derived from this type") })
 }
 
-/// The command line of a node. Most of its flags come from the settings table.
-pub(super) fn node_syntax() -> Syntax {
-    let setting_flag = |row: &Setting| {
-        let name = row.flag?;
-        let is_switch = ["insecure-no-auth", "join", "reform"].contains(&name);
-        Some(flag(name, if is_switch { "" } else { "value" }, row.default, row.help))
-    };
-    let mut flags: Vec<Flag> = SETTINGS.iter().filter_map(setting_flag).collect();
-    flags.extend([
-        flag("env-file", "path", ".env", "file of NAME=value lines"),
-        switch("version", "print the version and exit"),
-        HELP,
-    ]);
-    Syntax { flags, operands: Operands::None, ..Syntax::default() }
+/// Returns the flags of a node. They have no defaults, because a flag overrides the environment and a default does not.
+pub(super) fn node_flags() -> clap::Command {
+    let settings = SETTINGS.iter().filter_map(|row| row.flag).map(|name| {
+        let flag = Arg::new(name).long(name).value_name("value");
+        if ["insecure-no-auth", "join", "reform"].contains(&name) { as_switch(flag) } else { flag }
+    });
+    with_go_conventions(Args::augment_args(clap::Command::new("kvstore").args(settings)))
 }
-
-/// The arguments of `kvstore sim`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SimArgs {
-    /// Run one seed and report it in detail.
-    Seed(u64),
-    /// Run a range of seeds on `jobs` threads. If `jobs` is `None`, the available parallelism of the host is used.
-    Seeds {
-        seeds: Range<u64>,
-        jobs: Option<usize>,
-        /// True if the remaining seeds run after one has failed.
-        keeps_going: bool,
-    },
-}
-
-/// The usage text of `kvstore sim`.
-pub(crate) const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]";
-
-/// The command line of `kvstore sim`.
-pub(super) fn sim_syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore sim -seed 72", ""), ("kvstore sim -seeds 0..3000 [-jobs 2] [-keep-going]", "")],
-        about: "Runs simulated clusters with injected faults, and checks the guarantees. It uses no real disk or \
-                network. The same program and seed always give the same run.",
-        flags: vec![
-            flag("seed", "number", "", "run this seed, and print its plan and totals"),
-            flag("seeds", "first..end", "", "run these seeds, excluding the end; stop at the first violation"),
-            flag("jobs", "number", "", "with -seeds: number of threads [one per CPU]"),
-            switch("keep-going", "with -seeds: run all seeds, and list every violation and panic"),
-        ],
-        notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage"],
-        operands: Operands::None,
-        ..Syntax::default()
-    }
-}
-
-/// Parses the arguments after `sim`.
-pub(crate) fn parse_sim_args(argv: &[String]) -> Result<SimArgs, StartError> {
-    let line = sim_syntax().parse(argv, SIM_USAGE)?;
-    let invalid = |error: String| line.usage_error(error);
-    let value = |name: &str| line.text(name);
-    let number = |name: &str, text: &str| {
-        let number = text.parse::<u64>();
-        number.map_err(|_| invalid(format!("-{name} {text:?} is not a number")))
-    };
-    let jobs = value("jobs").map(|text| number("jobs", text)).transpose()?;
-    let keeps_going = line.is_on("keep-going")?;
-    match (value("seed"), value("seeds")) {
-        (Some(seed), None) => Ok(SimArgs::Seed(number("seed", seed)?)),
-        (None, Some(text)) => {
-            let range = text.split_once("..").and_then(|(first, end)| {
-                let range = first.parse().ok()?..end.parse().ok()?;
-                (!range.is_empty()).then_some(range)
-            });
-            let seeds = range.ok_or_else(|| invalid(format!("-seeds {text:?} is not a range")))?;
-            let jobs = jobs.map(|jobs| jobs.clamp(1, JOBS_MAX) as usize);
-            Ok(SimArgs::Seeds { seeds, jobs, keeps_going })
-        }
-        _ => Err(invalid("sim needs a -seed or -seeds".to_string())),
-    }
-}
-
-/// The maximum number of simulator threads. No host benefits from more.
-const JOBS_MAX: u64 = 1024;
 
 /// Converts a parser error into a usage error whose hint suggests the intended flag, setting or command.
-fn usage_error(error: ArgError, argv: &[String]) -> StartError {
-    let ArgError { message, argument, suggested } = error;
+fn explain(error: ArgError, argv: &[impl AsRef<OsStr>]) -> StartError {
+    let (message, argument, suggested) = match error {
+        ArgError::UnknownFlag { flag, suggested } => (format!("unknown flag {flag}"), flag, suggested),
+        ArgError::MissingValue { flag } => (format!("{flag} needs a value"), flag, None),
+        ArgError::Operands { extra: Some(word) } if word.starts_with('-') => {
+            (format!("unknown flag {word}"), word, None)
+        }
+        ArgError::Operands { extra: Some(word) } => (format!("{word:?} is not a flag"), word, None),
+        other => return StartError::from(other).or_hint(ALL_FLAGS),
+    };
+    let argv: Vec<_> = argv.iter().map(|word| word.as_ref().to_string_lossy()).collect();
     let follows_join = argv.windows(2).any(|pair| ["-join", "--join"].contains(&&*pair[0]) && pair[1] == argument);
     if follows_join && !argument.starts_with('-') {
         return StartError::usage(message, join_hint(&argument));
@@ -233,38 +173,6 @@ mod tests {
             assert!(found.hint.contains(hint), "{line}: {found:?}");
             assert!(!found.error.contains('\n') && !found.hint.contains('\n'));
             assert_eq!(found.exit, 2, "{line}");
-        }
-    }
-
-    #[test]
-    fn sim_accepts_only_a_seed_or_a_range_of_seeds() {
-        let seed = |line: &str| {
-            let argv: Vec<String> = line.split_whitespace().map(str::to_string).collect();
-            parse_sim_args(&argv)
-        };
-        for line in ["-seed 72", "--seed 72", "-seed=72", "-seed 1 --seed=72"] {
-            assert_eq!(seed(line), Ok(SimArgs::Seed(72)), "{line}");
-        }
-        let many = |jobs| SimArgs::Seeds { seeds: 5..3000, jobs, keeps_going: false };
-        assert_eq!(seed("-seeds 5..3000"), Ok(many(None)));
-        assert_eq!(seed("--jobs=2 -seeds=5..3000"), Ok(many(Some(2))));
-        assert_eq!(seed("-jobs 0 -seeds 5..3000"), Ok(many(Some(1))));
-        for (line, error) in [
-            ("", "sim needs a -seed or -seeds"),
-            ("-jobs 2", "sim needs a -seed or -seeds"),
-            ("-seed 1 -seeds 1..2", "sim needs a -seed or -seeds"),
-            ("-seeds 3", "-seeds \"3\" is not a range"),
-            ("-seeds 3..3", "-seeds \"3..3\" is not a range"),
-            ("-seeds 3..1 -jobs x", "-jobs \"x\" is not a number"),
-            ("-seed", "-seed needs a value"),
-            ("-seed x", "-seed \"x\" is not a number"),
-            ("-seed -1", "-seed \"-1\" is not a number"),
-            ("72", "\"72\" is not a flag"),
-            ("-port 1", "unknown flag -port"),
-        ] {
-            let found = seed(line).unwrap_err();
-            assert_eq!((&*found.error, found.exit), (error, 2), "{line}");
-            assert_eq!(found.hint, SIM_USAGE);
         }
     }
 }

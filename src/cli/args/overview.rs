@@ -2,9 +2,10 @@
 
 use std::ffi::OsString;
 
-use super::help_text::{entry, two_columns};
-use super::node_syntax;
-use super::subcommand::{COMMANDS, HEADINGS, Subcommand};
+use super::help_text::{entry, flag_entry, flag_usage, listed_flags, two_columns};
+use super::node_flags;
+use super::subcommand::{HEADINGS, Subcommand};
+use crate::cli::COMMANDS;
 use crate::cli::config::settings::groups::GROUPS;
 use crate::cli::config::settings::{SETTINGS, Setting};
 
@@ -72,21 +73,20 @@ fn commands() -> String {
 }
 
 fn settings() -> String {
-    let node = node_syntax();
+    let node = node_flags();
     let mut sections = vec![SETTINGS_INTRODUCTION.to_owned()];
     for (heading, names) in GROUPS {
         let entries = names.iter().filter_map(|name| Setting::named(name)).map(|setting| {
-            let name = match node.flags.iter().find(|flag| setting.flag == Some(flag.name)) {
-                Some(flag) => format!("{}, {}", flag.usage(), setting.env),
+            let name = match listed_flags(&node).find(|flag| setting.flag == flag.get_long()) {
+                Some(flag) => format!("{}, {}", flag_usage(flag), setting.env),
                 None => setting.env.to_owned(),
             };
             entry(&name, setting.help, setting.default)
         });
         sections.push(format!("{heading}:\n{}", two_columns(entries)));
     }
-    let others = node.listed_flags().filter(|flag| SETTINGS.iter().all(|setting| setting.flag != Some(flag.name)));
-    let others = others.map(|flag| entry(&flag.usage(), flag.help, flag.default));
-    sections.push(format!("Other flags:\n{}", two_columns(others)));
+    let others = listed_flags(&node).filter(|flag| SETTINGS.iter().all(|setting| setting.flag != flag.get_long()));
+    sections.push(format!("Other flags:\n{}", two_columns(others.map(flag_entry))));
     sections.join("\n")
 }
 
@@ -99,7 +99,7 @@ mod tests {
     fn the_overview_fits_on_a_terminal_and_names_every_command() {
         let text = overview();
         assert!(text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80), "{text}");
-        for command in &COMMANDS {
+        for command in COMMANDS {
             assert!(text.split_whitespace().any(|word| word == command.name), "{}", command.name);
         }
         golden::check("help/overview.txt", &text);

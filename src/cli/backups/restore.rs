@@ -7,21 +7,22 @@
 
 mod from_stream;
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::str::FromStr;
 
 use super::{
     check_listed_files, describe_nested, first_damage, has_served, io_failure, read_set, start_command, stream,
 };
 use crate::base::checksummed;
 use crate::base::slices::Slices;
-use crate::cli::args::flag::{Syntax, flag, switch};
+use crate::cli::args::{ArgError, Command, Help, SINGLE_VALUED, usage_error, usual_error};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
 use crate::cli::offline::offline_dir::{LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit};
 use crate::cli::server::log::{escape, format_time};
-use crate::cli::{StartError, help_if_requested, print_to, write_output};
+use crate::cli::{StartError, print_to, write_output};
 use crate::cluster::ring::ring_name;
 use crate::data_dir::backup::label::{
     BackupLabel, LABEL, RESTORED, RecordedReplication, Restored, amend_label, read_label,
@@ -39,16 +40,47 @@ const HELP_HINT: &str = "kvstore restore -help";
 /// The entries of DATA_DIR that hold no data: those of a new volume, and those left by a failed start.
 const HARMLESS: [&str; 3] = [LOST_AND_FOUND, "LOCK", "node.log"];
 
-/// The parsed arguments of `kvstore restore`.
-struct RestoreOptions {
+#[derive(clap::Args)]
+pub(in crate::cli) struct Restore {
+    #[arg(value_parser = PathBuf::from_str)]
     dir: PathBuf,
-    /// True if `dir` names an archive instead of a directory.
-    is_stream: bool,
+    #[arg(value_parser = PathBuf::from_str)]
     data_dir: PathBuf,
+    /// the member to restore, as host:port; required if the backup has several
+    #[arg(long, value_name = "name", group = SINGLE_VALUED)]
     member: Option<String>,
-    /// True if the member is to hand over the rows that it has kept as a former replica.
+    /// also restore the keys that only former replicas have, even deleted ones
+    #[arg(long = "keep-stale")]
     keeps_stale: bool,
+    /// print only the command
+    #[arg(long = "q")]
     quiet: bool,
+}
+
+impl Command for Restore {
+    const HELP: Help = Help {
+        usage: &[("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
+        about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
+        operand_help: &[
+            ("DIR", "the directory or file from kvstore backup -to, or the backup of one node; - is standard input"),
+            ("DATA_DIR", "a new or empty directory"),
+        ],
+        notes: &["Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed"],
+        wrong_operands: "restore needs a backup and a new data directory",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        restore(&self)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn explain(error: ArgError) -> StartError {
+        match error {
+            ArgError::Repeated { .. } => usage_error("restore takes one -member; run it once for each"),
+            other => usual_error::<Self>(other),
+        }
+    }
 }
 
 /// The member's backup that is to be restored.
@@ -72,15 +104,11 @@ struct Target {
     _claim: Option<tree::Claim>,
 }
 
-/// Runs `kvstore restore` with the arguments that follow the subcommand.
-pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let options = parse(argv)?;
+fn restore(options: &Restore) -> Result<(), StartError> {
     let data_dir = &options.data_dir;
     linux::prepare_process();
-    let (source, _target, list) = if options.is_stream { from_stream::prepare(&options)? } else { prepare(&options)? };
+    let (source, _target, list) =
+        if stream::is_stream(&options.dir) { from_stream::prepare(options)? } else { prepare(options)? };
     let Source { dir, label, entry, missing_member } = source;
     let reported = entry.as_ref().and_then(|entry| entry.replication);
     let replication = label.replication.or(reported.map(|in_force| RecordedReplication { in_force, chosen: None }));
@@ -88,7 +116,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let restored = decided.map(|list| Restored::new(&list.topology.fields(), replication));
     match list.as_ref().filter(|_| missing_member.is_some()) {
         Some(list) => install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?,
-        None => install(&dir, &label, restored.as_ref(), &options)?,
+        None => install(&dir, &label, restored.as_ref(), options)?,
     }
     options.report_result(&label, missing_member.as_deref());
     let may_have_stale_rows = |list: &MemberList| list.topology.replication_factor() < list.topology.members().len();
@@ -115,13 +143,12 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
         "start it with the command below, and with the settings that are not in the backup, such as {quorums}\
          PREFIX_RULES_FILE, CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
     ));
-    write_output(out, &format!("{command}\n")).map_err(with_failure_exit)?;
-    RESTORE.unmark(data_dir).map_err(io_failure(data_dir))?;
-    Ok(ExitCode::SUCCESS)
+    write_output(&mut io::stdout(), &format!("{command}\n")).map_err(with_failure_exit)?;
+    RESTORE.unmark(data_dir).map_err(io_failure(data_dir))
 }
 
 /// Chooses a member's backup in a directory, marks DATA_DIR, and verifies the backup.
-fn prepare(options: &RestoreOptions) -> Result<(Source, Target, Option<MemberList>), StartError> {
+fn prepare(options: &Restore) -> Result<(Source, Target, Option<MemberList>), StartError> {
     check_disjoint(&options.dir, &options.data_dir, HELP_HINT)?;
     check_target(&options.data_dir)?;
     let source = choose(options)?;
@@ -131,47 +158,7 @@ fn prepare(options: &RestoreOptions) -> Result<(Source, Target, Option<MemberLis
     Ok((source, target, list))
 }
 
-/// The command line of `kvstore restore`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
-        about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
-        operand_help: &[
-            ("DIR", "the directory or file from kvstore backup -to, or the backup of one node; - is standard input"),
-            ("DATA_DIR", "a new or empty directory"),
-        ],
-        flags: vec![
-            flag("member", "name", "", "the member to restore, as host:port; required if the backup has several")
-                .repeatable(),
-            switch("keep-stale", "also restore the keys that only former replicas have, even deleted ones"),
-            switch("q", "print only the command"),
-        ],
-        notes: vec!["Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed"],
-        ..Syntax::default()
-    }
-}
-
-fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
-    let refused = |error: &str| StartError::usage(error, HELP_HINT);
-    let line = syntax().parse(argv, HELP_HINT)?;
-    let [dir, data_dir] = line.operands()[..] else {
-        return Err(refused("restore needs a backup and a new data directory"));
-    };
-    let member = line.text("member");
-    if line.texts("member").into_iter().any(|other| Some(other) != member) {
-        return Err(refused("restore takes one -member; run it once for each"));
-    }
-    Ok(RestoreOptions {
-        dir: dir.into(),
-        is_stream: stream::is_stream(Path::new(dir)),
-        data_dir: data_dir.into(),
-        member: member.map(str::to_owned),
-        keeps_stale: line.is_on("keep-stale")?,
-        quiet: line.is_on("q")?,
-    })
-}
-
-impl RestoreOptions {
+impl Restore {
     /// Returns the requested member, if the set has left it out.
     fn missing_member(&self, set: &BackupSet) -> Option<String> {
         set.missing.iter().find(|name| self.member.is_some() && self.accepts(Some(name))).cloned()
@@ -221,7 +208,7 @@ fn damaged(dir: &Path, location: &str) -> StartError {
 }
 
 /// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
-fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
+fn choose(options: &Restore) -> Result<Source, StartError> {
     let set = read_set(&options.dir)?;
     let missing_member = set.as_ref().and_then(|set| options.missing_member(set));
     let entry = match &set {
@@ -269,7 +256,7 @@ fn check_holds_data(dir: &Path) -> Result<(), StartError> {
 }
 
 /// Returns the member that the arguments select in the set, which messages call `dir`.
-fn find_member<'s>(options: &RestoreOptions, set: &'s BackupSet, dir: &Path) -> Result<&'s MemberBackup, StartError> {
+fn find_member<'s>(options: &Restore, set: &'s BackupSet, dir: &Path) -> Result<&'s MemberBackup, StartError> {
     let chosen = set.members.iter().filter(|entry| {
         // A standalone node has no member name, so it is identified by the address from which it was backed up.
         let address = ring_name(split_scheme(&entry.url).1);
@@ -293,7 +280,7 @@ fn find_member<'s>(options: &RestoreOptions, set: &'s BackupSet, dir: &Path) -> 
 
 /// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each
 /// host may have been given only its own.
-fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBackup, StartError> {
+fn choose_in_set(options: &Restore, set: &BackupSet) -> Result<MemberBackup, StartError> {
     let dir = &options.dir;
     let chosen = find_member(options, set, dir)?;
     if let Some(why) = chosen.mismatch(dir) {
@@ -392,7 +379,7 @@ fn install(
     source: &Path,
     label: &BackupLabel,
     restored: Option<&Restored>,
-    options: &RestoreOptions,
+    options: &Restore,
 ) -> Result<(), StartError> {
     let dir = &options.data_dir;
     let failure = io_failure(dir);
@@ -462,14 +449,14 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }
 
-fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> io::Result<()> {
+fn copy_files(source: &Path, label: &BackupLabel, options: &Restore) -> io::Result<()> {
     let dir = &options.data_dir;
     tree::copy(&source.join(LABEL), &dir.join(LABEL))?;
     blocking_fs::sync_dir(dir)?;
     let mut progress = Progress::start(options.quiet);
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
     // The files of a stream are already in DATA_DIR, which need not have room for them twice.
-    let transfer = if options.is_stream { tree::move_file } else { tree::copy };
+    let transfer = if stream::is_stream(&options.dir) { tree::move_file } else { tree::copy };
     for (path, bytes) in &label.files {
         if transfer(&source.join(path), &dir.join(path))? != *bytes {
             return Err(io::Error::other(format!("{path} has changed in the backup")));

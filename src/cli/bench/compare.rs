@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crate::base::text;
-use crate::cli::args::flag::{Syntax, flag};
+use crate::cli::args::{Command, Help, usage_error};
 use crate::cli::config::paths::check_input_path;
-use crate::cli::{StartError, help_if_requested, write_output};
+use crate::cli::{StartError, write_output};
 use crate::load::report::fail_if::{FailIf, TriggeredCondition};
 use crate::load::report::json::Report;
 use crate::load::report::{compare, fail_if, json};
@@ -24,22 +24,42 @@ const EXIT_FAILED: u8 = 4;
 
 const USAGE: &str = "kvstore bench compare a.json b.json [-fail-if 'p99>+10%,rate<-5%,failed>0']";
 
-#[derive(Debug, PartialEq)]
-struct CompareOptions {
-    files: [String; 2],
-    conditions: Vec<FailIf>,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Compare {
+    files: Vec<String>,
+    /// exit with code 4 if one of these holds by more than noise; may be repeated
+    #[arg(long = "fail-if", value_name = "conditions", value_parser = conditions)]
+    conditions: Vec<Conditions>,
 }
 
-/// Runs `kvstore bench compare` with the arguments that follow `compare`.
-pub(crate) fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
+/// The value of one `-fail-if`.
+type Conditions = Vec<FailIf>;
+
+impl Command for Compare {
+    const HELP: Help = Help {
+        usage: &[(USAGE, "")],
+        about: "Prints the differences between two runs that kvstore bench -json has recorded.",
+        notes: &["Exit codes: 0 done, 1 a file cannot be read, 2 usage, 4 a -fail-if condition holds"],
+        hint: USAGE,
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        compare(&self, &mut std::io::stdout())
     }
-    let options = parse(argv)?;
-    let [a, b] = options.files.each_ref().map(|file| read(file));
-    let (a, b) = (a?, b?);
+}
+
+fn conditions(text: &str) -> Result<Conditions, StartError> {
+    fail_if::parse(text).map_err(|bad| usage_error(format!("-fail-if {text:?}, {bad}")))
+}
+
+fn compare(options: &Compare, out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    let [a, b] = &options.files[..] else {
+        return Err(usage_error(format!("compare needs two files, not {}", options.files.len())));
+    };
+    let (a, b) = (read(a)?, read(b)?);
     let mut text = compare::compare(&a, &b);
-    let conditions = options.conditions.iter();
+    let conditions = options.conditions.iter().flatten();
     let held: Vec<TriggeredCondition> = conditions.filter_map(|of| of.holds(&a, &b)).collect();
     for TriggeredCondition { fails, why } in &held {
         let word = if *fails { "failed" } else { "not failed" };
@@ -47,40 +67,6 @@ pub(crate) fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, 
     }
     write_output(out, &text)?;
     Ok(if held.iter().any(|held| held.fails) { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
-}
-
-/// The command line of `kvstore bench compare`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![(USAGE, "")],
-        about: "Prints the differences between two runs that kvstore bench -json has recorded.",
-        flags: vec![
-            flag(
-                "fail-if",
-                "conditions",
-                "",
-                "exit with code 4 if one of these holds by more than noise; may be repeated",
-            )
-            .repeatable(),
-        ],
-        notes: vec!["Exit codes: 0 done, 1 a file cannot be read, 2 usage, 4 a -fail-if condition holds"],
-        ..Syntax::default()
-    }
-}
-
-fn parse(argv: &[String]) -> Result<CompareOptions, StartError> {
-    let refused = |error: String| StartError::usage(error, USAGE);
-    let line = syntax().parse(argv, USAGE)?;
-    let mut conditions = Vec::new();
-    for text in line.texts("fail-if") {
-        let more = fail_if::parse(text).map_err(|bad| refused(format!("-fail-if {text:?}, {bad}")))?;
-        conditions.extend(more);
-    }
-    let files: [&str; 2] = line
-        .text_operands()
-        .try_into()
-        .map_err(|files: Vec<&str>| refused(format!("compare needs two files, not {}", files.len())))?;
-    Ok(CompareOptions { files: files.map(str::to_owned), conditions })
 }
 
 fn read(file: &str) -> Result<Report, StartError> {
@@ -101,12 +87,13 @@ fn read(file: &str) -> Result<Report, StartError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::args::command::parse;
 
     fn compared(line: &str) -> Result<(ExitCode, String), StartError> {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/bench");
         let argv: Vec<String> = line.split_whitespace().map(|word| word.replace('@', &format!("{golden}/"))).collect();
         let mut out = Vec::new();
-        let code = compare(&argv, &mut out)?;
+        let code = compare(&parse(&argv)?, &mut out)?;
         Ok((code, String::from_utf8(out).expect("text")))
     }
 
@@ -143,10 +130,10 @@ mod tests {
     #[test]
     fn a_failure_to_write_the_comparison_is_an_error() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/bench/closed.json");
-        let argv = [golden, golden].map(str::to_owned);
-        let full = compare(&argv, &mut FailingWriter(std::io::ErrorKind::StorageFull));
+        let flags = parse(&[golden, golden]).unwrap();
+        let full = compare(&flags, &mut FailingWriter(std::io::ErrorKind::StorageFull));
         assert_eq!(full.expect_err("nothing was written").exit, 1);
-        let gone = compare(&argv, &mut FailingWriter(std::io::ErrorKind::BrokenPipe));
+        let gone = compare(&flags, &mut FailingWriter(std::io::ErrorKind::BrokenPipe));
         assert_eq!(gone.expect("as head does"), ExitCode::SUCCESS);
     }
 

@@ -1,98 +1,171 @@
-//! Pure. The flags of `kvstore bench`: those of the load generator `hey` under the same names, and additional ones. The
-//! help text is generated from the flag table. Each accessor parses one value, or reports what the flag needs.
+//! Pure. The flags of `kvstore bench`: those of the load generator `hey` under the same names, and additional ones.
 
 use std::time::Duration;
-
-use clap::{Arg, Command};
 
 use crate::base::spelling;
 use crate::base::units::parse_seconds;
 use crate::cli::StartError;
-use crate::cli::args::flag::{Flag, HELP, Syntax, flag};
+use crate::cli::args::{ArgError, usage_error};
+use crate::load::keys::Distribution;
+use crate::load::plan::{MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS};
 use crate::load::template::Template;
+use crate::load::values::Sizes;
+use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 
-/// All flags, in the order of the help text.
-pub(super) const FLAGS: &[Flag] = &[
-    flag("n", "number", "200", "exact number of requests to send"),
-    flag("c", "number", "50", "number of connections"),
-    flag("z", "duration", "", "run for this long, 10s for example, instead of sending -n requests; also -duration")
-        .or("duration"),
-    flag("q", "rate", "", "requests per second on each connection"),
-    flag("url", "url,..", "", "the same as URL..; commas separate nodes, unless a URL has a path").repeatable(),
-    flag("m", "method", "GET", "method of the request"),
-    flag(
-        "d",
-        "body",
-        "",
-        "request body, which may contain {{.RequestNumber}}, {{seq}}, {{rand 1000}}, {{uuid}}, {{key}}",
-    ),
-    flag("D", "file", "", "read the request body from a file; unknown {{..}} in it are sent unchanged"),
-    flag("H", "field", "", "request header as \"Name: value\", with {{..}} as in -d; may be repeated").repeatable(),
-    flag("T", "type", "", "Content-Type, unless -H sets it"),
-    flag("A", "types", "", "Accept, unless -H sets it"),
-    flag("U", "name", "", "User-Agent, unless -H sets it"),
-    flag("a", "user:password", "", "basic authentication"),
-    flag("host", "name", "", "Host header, instead of the host of the URL"),
-    flag("x", "host:port", "", "HTTP proxy to send the requests through"),
-    flag("h2", "", "", "ignored: all requests are HTTP/1.1"),
-    flag("t", "duration", "20s", "timeout of a request, 0 for none; a bare number is seconds"),
-    flag("o", "format", "text", "text, csv (a line per second) or json, on standard output"),
-    flag("cpus", "number", "all", "number of threads"),
-    flag("disable-keepalive", "", "", "open a new connection for each request"),
-    flag("disable-compression", "", "", "ignored: compression is never requested"),
-    flag("disable-redirects", "", "", "ignored: redirects are never followed"),
-    flag(
-        "workload",
-        "name",
-        "",
-        "get, mget, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the URL's request",
-    ),
-    flag(
-        "read-ratio",
-        "percent",
-        "",
-        "share of reads in the workloads mixed and mget; the rest are puts [70; mget: 100]",
-    ),
-    flag("keys", "number", "100000", "number of keys of the workload"),
-    flag(
-        "key-format",
-        "text",
-        "bench:{seq:08}",
-        "format of the keys; {seq} is the key number; u{seq:07}::{item:1} makes key groups of ten",
-    ),
-    flag(
-        "dist",
-        "name",
-        "",
-        "uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80 [uniform; ycsb-*: as YCSB]",
-    ),
-    flag("value-size", "bytes", "", "100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]"),
-    flag("values", "kind", "random", "random letters, or json for text that compresses to about half, as JSON does"),
-    flag("ttl", "duration", "", "the values that the workload or -load writes expire after this time, such as 30m"),
-    flag("batch-size", "number", "100", "items per batch, or keys per mget"),
-    flag("scan-len", "number", "100", "rows per scan; for ycsb-e the maximum"),
-    flag("consistency", "level", "", "one, quorum, local_quorum or all; by default the server's settings apply"),
-    flag("load", "", "", "write every key once before the run"),
-    flag(
-        "clean",
-        "",
-        "",
-        "afterwards delete the keys of the workload (-keys, -key-format), even those written by others",
-    ),
-    flag("pipeline", "number", "1", "requests in flight on each connection"),
-    flag("rate", "number", "", "requests per second over all connections, sent on schedule (open loop)"),
-    flag("warmup", "duration", "0s", "initial period whose requests are not measured"),
-    flag("seed", "number", "1", "seed of the random numbers"),
-    flag("awake", "", "", "poll instead of sleeping: excludes the client's wake-up latency, but uses a CPU per thread"),
-    flag("verify", "", "", "check the values a workload reads; after -load, also that every key exists"),
-    flag("max-errors", "percent", "0", "exit with code 3 if more requests fail"),
-    flag("json", "file", "", "write all measurements, for kvstore bench compare; here and below, - is standard output"),
-    flag("csv", "file", "", "write CSV with one line per second"),
-    flag("hdr", "file", "", "write an HdrHistogram interval log (V2)"),
-    flag("html", "file", "", "write a report with plots"),
-    flag("quiet", "", "", "show no progress on standard error"),
-    HELP,
-];
+// These defaults are applied after parsing, because it also matters whether their flags are given.
+pub(super) const METHOD: &str = "GET";
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const KEYS: u64 = 100_000;
+pub(super) const KEY_FORMAT: &str = "bench:{seq:08}";
+pub(super) const BATCH_ITEMS: usize = 100;
+pub(super) const SCAN_ROWS: usize = 100;
+
+#[derive(clap::Args)]
+pub(in crate::cli) struct Bench {
+    pub operands: Vec<String>,
+    /// exact number of requests to send
+    #[arg(long = "n", value_name = "number", default_value = "200", value_parser = number(1, u64::MAX >> 1))]
+    pub requests: u64,
+    /// number of connections
+    #[arg(long = "c", value_name = "number", default_value = "50", value_parser = count)]
+    pub connections: usize,
+    /// run for this long, 10s for example, instead of sending -n requests; also -duration
+    #[arg(long = "z", alias = "duration", value_name = "duration", value_parser = duration)]
+    pub duration: Option<Duration>,
+    /// requests per second on each connection
+    #[arg(long = "q", value_name = "rate", value_parser = rate)]
+    pub rate_per_connection: Option<f64>,
+    /// the same as URL..; commas separate nodes, unless a URL has a path
+    #[arg(long = "url", value_name = "url,..")]
+    pub urls: Vec<String>,
+    #[arg(long = "m", value_name = "method")]
+    #[arg(help = format!("method of the request [{METHOD}]"))]
+    pub method: Option<String>,
+    /// request body, which may contain {{.RequestNumber}}, {{seq}}, {{rand 1000}}, {{uuid}}, {{key}}
+    #[arg(long = "d", value_name = "body")]
+    pub body: Option<String>,
+    /// read the request body from a file; unknown {{..}} in it are sent unchanged
+    #[arg(long = "D", value_name = "file")]
+    pub body_file: Option<String>,
+    /// request header as "Name: value", with {{..}} as in -d; may be repeated
+    #[arg(long = "H", value_name = "field")]
+    pub headers: Vec<String>,
+    /// Content-Type, unless -H sets it
+    #[arg(long = "T", value_name = "type")]
+    pub content_type: Option<String>,
+    /// Accept, unless -H sets it
+    #[arg(long = "A", value_name = "types")]
+    pub accept: Option<String>,
+    /// User-Agent, unless -H sets it
+    #[arg(long = "U", value_name = "name")]
+    pub user_agent: Option<String>,
+    /// basic authentication
+    #[arg(long = "a", value_name = "user:password")]
+    pub user_password: Option<String>,
+    /// Host header, instead of the host of the URL
+    #[arg(long, value_name = "name", value_parser = host)]
+    pub host: Option<String>,
+    /// HTTP proxy to send the requests through
+    #[arg(long = "x", value_name = "host:port")]
+    pub proxy: Option<String>,
+    /// ignored: all requests are HTTP/1.1
+    #[arg(long = "h2")]
+    pub _h2: bool,
+    #[arg(long = "t", value_name = "duration", value_parser = duration)]
+    #[arg(help = format!("timeout of a request, 0 for none; a bare number is seconds [{TIMEOUT:?}]"))]
+    pub timeout: Option<Duration>,
+    #[arg(long = "o", value_name = "format")]
+    #[arg(help = "text, csv (a line per second) or json, on standard output [text]")]
+    pub output: Option<String>,
+    #[arg(long, value_name = "number", value_parser = number(1, THREADS_MAX))]
+    #[arg(help = "number of threads [all]")]
+    pub cpus: Option<u64>,
+    /// open a new connection for each request
+    #[arg(long)]
+    pub disable_keepalive: bool,
+    /// ignored: compression is never requested
+    #[arg(long = "disable-compression")]
+    pub _disable_compression: bool,
+    /// ignored: redirects are never followed
+    #[arg(long = "disable-redirects")]
+    pub _disable_redirects: bool,
+    /// get, mget, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the URL's request
+    #[arg(long, value_name = "name", value_parser = workload)]
+    pub workload: Option<&'static str>,
+    /// share of reads in the workloads mixed and mget; the rest are puts [70; mget: 100]
+    #[arg(long, value_name = "percent", value_parser = number(0, 100))]
+    pub read_ratio: Option<u64>,
+    #[arg(long, value_name = "number", value_parser = number(1, 1 << 40))]
+    #[arg(help = format!("number of keys of the workload [{KEYS}]"))]
+    pub keys: Option<u64>,
+    #[arg(long, value_name = "text")]
+    #[arg(help = format!("format of the keys; {{seq}} is the key number; u{{seq:07}}::{{item:1}} makes key \
+                          groups of ten [{KEY_FORMAT}]"))]
+    pub key_format: Option<String>,
+    /// uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80 [uniform; ycsb-*: as YCSB]
+    #[arg(long, value_name = "name")]
+    pub dist: Option<Distribution>,
+    /// 100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]
+    #[arg(long, value_name = "bytes")]
+    pub value_size: Option<Sizes>,
+    #[arg(long, value_name = "kind")]
+    #[arg(help = "random letters, or json for text that compresses to about half, as JSON does [random]")]
+    pub values: Option<String>,
+    /// the values that the workload or -load writes expire after this time, such as 30m
+    #[arg(long, value_name = "duration", value_parser = |text: &str| parse_ttl(text.as_bytes()).ok_or(BAD_TTL))]
+    pub ttl: Option<Duration>,
+    #[arg(long, value_name = "number", value_parser = count)]
+    #[arg(help = format!("items per batch, or keys per mget [{BATCH_ITEMS}]"))]
+    pub batch_size: Option<usize>,
+    #[arg(long, value_name = "number", value_parser = count)]
+    #[arg(help = format!("rows per scan; for ycsb-e the maximum [{SCAN_ROWS}]"))]
+    pub scan_len: Option<usize>,
+    /// one, quorum, local_quorum or all; by default the server's settings apply
+    #[arg(long, value_name = "level", value_parser = level)]
+    pub consistency: Option<String>,
+    /// write every key once before the run
+    #[arg(long)]
+    pub load: bool,
+    /// afterwards delete the keys of the workload (-keys, -key-format), even those written by others
+    #[arg(long)]
+    pub clean: bool,
+    /// requests in flight on each connection
+    #[arg(long, value_name = "number", default_value = "1", value_parser = count)]
+    pub pipeline: usize,
+    /// requests per second over all connections, sent on schedule (open loop)
+    #[arg(long, value_name = "number", value_parser = rate)]
+    pub rate: Option<f64>,
+    /// initial period whose requests are not measured
+    #[arg(long, value_name = "duration", default_value = "0s", value_parser = duration)]
+    pub warmup: Duration,
+    /// seed of the random numbers
+    #[arg(long, value_name = "number", default_value = "1", value_parser = number(0, u64::MAX))]
+    pub seed: u64,
+    /// poll instead of sleeping: excludes the client's wake-up latency, but uses a CPU per thread
+    #[arg(long)]
+    pub awake: bool,
+    /// check the values a workload reads; after -load, also that every key exists
+    #[arg(long)]
+    pub verify: bool,
+    /// exit with code 3 if more requests fail
+    #[arg(long, value_name = "percent", default_value = "0", value_parser = percent)]
+    pub max_errors: f64,
+    /// write all measurements, for kvstore bench compare; here and below, - is standard output
+    #[arg(long, value_name = "file")]
+    pub json: Option<String>,
+    /// write CSV with one line per second
+    #[arg(long, value_name = "file")]
+    pub csv: Option<String>,
+    /// write an HdrHistogram interval log (V2)
+    #[arg(long, value_name = "file")]
+    pub hdr: Option<String>,
+    /// write a report with plots
+    #[arg(long, value_name = "file")]
+    pub html: Option<String>,
+    /// show no progress on standard error
+    #[arg(long)]
+    pub quiet: bool,
+}
 
 pub(super) const HELP_HINT: &str = "kvstore bench -help lists all flags";
 
@@ -115,7 +188,7 @@ const FOREIGN_FLAGS: [(&[&str], &str); 13] = [
 ];
 
 /// Returns the hint for an unknown flag. `suggested` comes from clap, and is used only if it is really similar.
-pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
+fn hint(typed: &str, suggested: Option<&str>) -> String {
     let typed = typed.trim_start_matches('-');
     let foreign = FOREIGN_FLAGS.iter().find(|(names, _)| names.contains(&typed));
     let is_alike = |flag: &&str| {
@@ -130,7 +203,7 @@ pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
 }
 
 /// The upper limit of every count that takes memory: connections, requests in flight on each, and items of a batch.
-const NUMBER_MAX: usize = 1_000_000;
+const NUMBER_MAX: u64 = 1_000_000;
 
 pub(super) fn invalid_value(name: &str, value: &str, needs: &str) -> StartError {
     StartError::usage(format!("-{name} {value:?}: {needs}"), HELP_HINT)
@@ -140,72 +213,57 @@ pub(super) fn invalid_value(name: &str, value: &str, needs: &str) -> StartError 
 const RATE_MIN: f64 = 0.001;
 pub(super) const RATE_MAX: f64 = 1e9;
 /// The upper limit of `-cpus`, which is more than any host can use.
-pub(super) const THREADS_MAX: u64 = 1024;
+const THREADS_MAX: u64 = 1024;
 
-/// Builds the clap command from the flag table.
-pub(super) fn command() -> Command {
-    syntax().clap_flags().arg(Arg::new("operands").num_args(0..))
+/// Words an error in the command line.
+pub(super) fn explain(error: ArgError) -> StartError {
+    match error {
+        ArgError::UnknownFlag { flag, suggested } => {
+            StartError::usage(format!("unknown flag {flag}"), hint(&flag, suggested.as_deref()))
+        }
+        ArgError::InvalidValue { flag, value, allowed } => usage_error(format!("{flag} {value:?}: {allowed}")),
+        ArgError::InvalidSwitch { flag, value } => usage_error(format!("{flag} {value:?}: a switch: true or false")),
+        other => other.into(),
+    }
 }
 
-/// The flags as clap has split them, with accessors that parse the values and apply the defaults.
-pub(super) struct RawFlags<'a>(pub(super) &'a clap::ArgMatches);
-
-impl RawFlags<'_> {
-    pub(super) fn text(&self, name: &str) -> Option<&str> {
-        self.0.get_one::<String>(name).map(String::as_str)
+fn number(min: u64, max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        text.parse().ok().filter(|number| (min..=max).contains(number)).ok_or(format!("a number from {min} to {max}"))
     }
+}
 
-    pub(super) fn value(&self, name: &str) -> &str {
-        let default = FLAGS.iter().find(|flag| flag.name == name);
-        let default = default.map_or("", |flag| flag.default);
-        self.text(name).unwrap_or(default)
-    }
+fn count(text: &str) -> Result<usize, String> {
+    number(1, NUMBER_MAX)(text).map(|count| count as usize)
+}
 
-    pub(super) fn is_on(&self, name: &str) -> Result<bool, StartError> {
-        match self.text(name) {
-            None | Some("false") => Ok(false),
-            Some("true") => Ok(true),
-            Some(other) => Err(invalid_value(name, other, "a switch: true or false")),
-        }
-    }
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    parse_seconds(text).ok_or("a duration such as 500ms, 10s or 1m30s")
+}
 
-    pub(super) fn parsed<T: std::str::FromStr<Err = &'static str>>(&self, name: &str) -> Result<T, StartError> {
-        let value = self.value(name);
-        value.parse().map_err(|needs| invalid_value(name, value, needs))
-    }
+fn rate(text: &str) -> Result<f64, &'static str> {
+    let rate = text.parse().ok().filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
+    rate.ok_or("requests per second, from 0.001 to 1000000000")
+}
 
-    pub(super) fn number(&self, name: &str, min: u64, max: u64) -> Result<u64, StartError> {
-        let value = self.value(name);
-        let number = value.parse().ok().filter(|number| (min..=max).contains(number));
-        number.ok_or_else(|| invalid_value(name, value, &format!("a number from {min} to {max}")))
-    }
+fn percent(text: &str) -> Result<f64, &'static str> {
+    let share = text.trim_end_matches('%').parse().ok();
+    share.filter(|share| (0.0..=100.0).contains(share)).ok_or("a percentage from 0 to 100")
+}
 
-    pub(super) fn count(&self, name: &str) -> Result<usize, StartError> {
-        let number = self.number(name, 1, NUMBER_MAX as u64)?;
-        Ok(number as usize)
-    }
+fn host(text: &str) -> Result<String, &'static str> {
+    let is_one_word = text.bytes().all(|byte| byte > b' ' && byte != 0x7f);
+    is_one_word.then(|| text.to_owned()).ok_or("a name without spaces and line ends")
+}
 
-    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, StartError> {
-        let Some(value) = self.text(name) else {
-            return Ok(None);
-        };
-        let needs = "a duration such as 500ms, 10s or 1m30s";
-        parse_seconds(value).map(Some).ok_or_else(|| invalid_value(name, value, needs))
-    }
+fn workload(text: &str) -> Result<&'static str, String> {
+    let names = [&WORKLOADS[..], &[MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
+    names.iter().copied().find(|name| *name == text).ok_or_else(|| format!("one of {}", names.join(", ")))
+}
 
-    /// Returns all values of a flag that may be repeated.
-    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &String> {
-        self.0.get_many::<String>(name).unwrap_or_default()
-    }
-
-    pub(super) fn rate(&self, name: &str) -> Result<Option<f64>, StartError> {
-        let Some(value) = self.text(name) else {
-            return Ok(None);
-        };
-        let rate = value.parse().ok().filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
-        let needs = "requests per second, from 0.001 to 1000000000";
-        rate.map(Some).ok_or_else(|| invalid_value(name, value, needs))
-    }
+fn level(text: &str) -> Result<String, &'static str> {
+    let is_known = ["one", "quorum", "local_quorum", "all"].contains(&text);
+    is_known.then(|| text.to_owned()).ok_or("one, quorum or all, or local_quorum")
 }
 
 /// Header fields whose values are not secret.
@@ -235,31 +293,6 @@ pub(super) fn redacted(argv: &[String]) -> impl Iterator<Item = String> {
         let shown = &word[..word.len() - value.len()];
         format!("{shown}{name}{colon}***")
     })
-}
-
-/// The command line of `kvstore bench`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        title: "kvstore bench: a load generator for this server and others",
-        usage: vec![
-            ("kvstore bench [flags] URL..", "send the request of the URL, as hey does"),
-            ("kvstore bench -workload <name> [flags] URL..", "send kvstore requests to one node or several"),
-            ("kvstore bench compare a.json b.json [-fail-if 'p99>+10%']", "compare two runs"),
-        ],
-        about: "Flags (one dash or two; -name value or -name=value):",
-        flags: FLAGS.to_vec(),
-        notes: vec![
-            "A token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate \
-             the client. It is sent only to kvstore nodes.",
-            "With -workload, the report ends with what the requests cost the nodes, and what limited the run. That needs \
-             access to /metrics.",
-            "Exit codes: 0 done, 1 no server answers or a file cannot be written, 2 usage, 3 more requests failed than \
-             -max-errors allows, 4 compare: a -fail-if condition holds by more than noise, 130 interrupted (the \
-             measurements so far are shown)",
-        ],
-        subcommands: &["compare"],
-        ..Syntax::default()
-    }
 }
 
 /// Parses a template. `source` names its place on the command line, for the error message.
@@ -308,13 +341,5 @@ mod tests {
             assert!(actual.contains(expected), "{typed}: {actual}");
         }
         assert_eq!(hint("-zebra", Some("-rate")), HELP_HINT);
-    }
-
-    #[test]
-    fn the_help_names_every_flag() {
-        let help = syntax().help();
-        for flag in FLAGS {
-            assert!(help.contains(&format!("\n  -{} ", flag.name)), "{}", flag.name);
-        }
     }
 }

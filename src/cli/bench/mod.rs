@@ -6,7 +6,7 @@
 
 pub(crate) mod compare;
 mod dataset;
-pub(super) mod flags;
+mod flags;
 mod host;
 mod nodes;
 mod options;
@@ -19,8 +19,10 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use self::options::{BenchOptions, Invocation};
+pub(super) use self::flags::Bench;
+use self::options::BenchOptions;
 use super::args::url::Url;
+use super::args::{ArgError, Command, Help};
 use super::config::{tls, tokens};
 use super::{StartError, print_to};
 use crate::base::hash::KeyHash;
@@ -49,23 +51,40 @@ const MISSING_WARNING_SHARE: f64 = 0.01;
 const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
 
-/// Runs `kvstore bench` with the arguments that follow `bench`.
-pub(crate) fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
-    if let Some((word, rest)) = argv.split_first()
-        && word == "compare"
-    {
-        return compare::compare(rest, &mut io::stdout());
+impl Command for Bench {
+    const HELP: Help = Help {
+        title: "kvstore bench: a load generator for this server and others",
+        usage: &[
+            ("kvstore bench [flags] URL..", "send the request of the URL, as hey does"),
+            ("kvstore bench -workload <name> [flags] URL..", "send kvstore requests to one node or several"),
+            ("kvstore bench compare a.json b.json [-fail-if 'p99>+10%']", "compare two runs"),
+        ],
+        about: "Flags (one dash or two; -name value or -name=value):",
+        notes: &[
+            "A token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate \
+             the client. It is sent only to kvstore nodes.",
+            "With -workload, the report ends with what the requests cost the nodes, and what limited the run. That \
+             needs access to /metrics.",
+            "Exit codes: 0 done, 1 no server answers or a file cannot be written, 2 usage, 3 more requests failed \
+             than -max-errors allows, 4 compare: a -fail-if condition holds by more than noise, 130 interrupted (the \
+             measurements so far are shown)",
+        ],
+        subcommands: &["compare"],
+        hint: flags::HELP_HINT,
+        lists_help_flag: true,
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        measure(options::resolve(&self)?)
     }
-    match options::parse(argv)? {
-        Invocation::Help => {
-            print_to(&mut io::stdout(), &flags::syntax().help());
-            Ok(ExitCode::SUCCESS)
-        }
-        Invocation::Run(options) => measure(*options, argv),
+
+    fn explain(error: ArgError) -> StartError {
+        flags::explain(error)
     }
 }
 
-fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, StartError> {
+fn measure(mut options: BenchOptions) -> Result<ExitCode, StartError> {
     options.reports.check_files()?;
     let cpus = linux::available_cpus()?.len();
     tls::install_trust(options.urls.iter().map(|url| &url.authority))?;
@@ -81,7 +100,7 @@ fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, Start
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE)
         .map_err(|error| StartError::new(format!("cannot watch for signals: {error}"), "try again"))?;
     let loaded = if options.plan.loaded { dataset::load(&options, &stop) } else { Ok(()) };
-    let result = loaded.and_then(|()| run_and_report(&options, argv, unreachable, cpus, &stop));
+    let result = loaded.and_then(|()| run_and_report(&options, unreachable, cpus, &stop));
     let cleaned = if options.clean {
         dataset::clean(&options, result.as_ref().map_or(0, |of| of.total.keys_end))
     } else {
@@ -95,7 +114,6 @@ fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, Start
 /// Runs the plan and writes the reports. `unreachable` has a warning for each target that does not accept connections.
 fn run_and_report(
     options: &BenchOptions,
-    argv: &[String],
     unreachable: Vec<String>,
     cpus: usize,
     stop: &Stop,
@@ -103,7 +121,7 @@ fn run_and_report(
     let plan = &options.plan;
     let mut machine = host::describe_host(cpus);
     machine.server_before = health(plan);
-    let mut run_info = describe_run(options, argv);
+    let mut run_info = describe_run(options);
     if plan.query.is_empty()
         && let Some(level) = nodes::default_level(plan, &machine.server_before)
     {
@@ -230,15 +248,15 @@ fn health(plan: &LoadPlan) -> String {
     }
 }
 
-fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
+fn describe_run(options: &BenchOptions) -> Run {
     let plan = &options.plan;
-    let words = ["kvstore", "bench"].map(str::to_string);
+    let argv: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let workload = match &plan.work {
         Workload::Custom { method, .. } => method.as_str(),
         _ => options.workload.unwrap_or_default(),
     };
     Run {
-        command: words.into_iter().chain(flags::redacted(argv)).collect(),
+        command: std::iter::once("kvstore".to_owned()).chain(flags::redacted(&argv)).collect(),
         targets: plan.targets.iter().map(|target| target.host.clone()).collect(),
         workload: workload.to_string(),
         connections: plan.connections,
@@ -344,14 +362,14 @@ fn checked(plan: &LoadPlan, total: &RequestStats) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::args::command::parse;
 
     /// Nothing listens on port 1, so the error would be a different one if the target were contacted first.
     #[test]
     fn a_report_that_cannot_be_written_is_refused_at_the_start() {
         for flag in ["-json", "-csv", "-hdr", "-html"] {
             for path in ["/nobody/has/this", "/tmp"] {
-                let argv = [flag, path, "127.0.0.1:1"].map(str::to_string);
-                let refused = bench(&argv).expect_err("not to be written");
+                let refused = parse(&[flag, path, "127.0.0.1:1"]).and_then(Bench::run).expect_err("not to be written");
                 let says = format!("{flag} {path}: cannot be written: ");
                 assert!(refused.error.starts_with(&says), "{}", refused.error);
             }
@@ -366,13 +384,7 @@ mod tests {
         let there = port_of(&listener);
         // Nothing listens on the port of a dropped listener.
         let gone = port_of(&listen());
-        let targets_of = |urls: &[&str]| {
-            let argv: Vec<String> = urls.iter().map(|url| (*url).to_string()).collect();
-            match options::parse(&argv) {
-                Ok(Invocation::Run(options)) => targets(&options),
-                other => panic!("{other:?}"),
-            }
-        };
+        let targets_of = |urls: &[&str]| targets(&options::resolve(&parse(urls)?)?);
         let (targets, unreachable) = targets_of(&[&gone, &there]).unwrap();
         assert_eq!((targets.len(), &targets[0].host), (1, &there));
         assert!(unreachable[0].starts_with(&format!("no answer from {gone}: ")));
@@ -392,11 +404,8 @@ mod tests {
     #[test]
     fn settings_that_affect_results_are_recorded_in_the_report() {
         let settings_of = |line: &str| {
-            let argv: Vec<String> = line.split(' ').map(str::to_string).collect();
-            match options::parse(&argv) {
-                Ok(Invocation::Run(options)) => settings(&options),
-                other => panic!("{other:?}"),
-            }
+            let flags = parse(&Vec::from_iter(line.split(' '))).unwrap();
+            settings(&options::resolve(&flags).unwrap())
         };
         let few = settings_of("-workload mixed -read-ratio 20 -keys 10 -value-size 10 h:1");
         assert_eq!((&*few["keys"], &*few["value-size"]), ("10", "10"));

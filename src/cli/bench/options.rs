@@ -1,13 +1,12 @@
-//! Parses and validates the command line of `kvstore bench`. Host names are not resolved yet.
+//! Checks the flags of `kvstore bench` against each other, and turns them into a plan. Host names are not resolved yet.
 
 use std::time::Duration;
 
-use super::flags::{self, FLAGS, HELP_HINT, RATE_MAX, RawFlags, THREADS_MAX, invalid_value};
+use super::flags::{Bench, HELP_HINT, RATE_MAX, TIMEOUT, invalid_value};
 use super::reports::Reports;
-use super::request::{consistency, fields, ttl, work, workload};
+use super::request::{fields, work};
 use crate::cli::StartError;
 use crate::cli::args::url::{Url, check_address_list, is_address, not_an_address, parse_node_list, url};
-use crate::cli::args::{describe_error, normalize_flags};
 use crate::load::plan::{LoadPlan, MGET_WORKLOAD, QUEUE_WORKLOAD, Workload};
 use crate::load::template::Template;
 
@@ -35,30 +34,11 @@ pub(super) struct BenchOptions {
     pub(super) quiet: bool,
 }
 
-/// A parsed command line: a request for help, or the options of a run.
-#[derive(Debug)]
-pub(super) enum Invocation {
-    Help,
-    Run(Box<BenchOptions>),
-}
-
-/// Parses the arguments that follow `bench`.
-pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
-    let command = flags::command();
-    let argv = normalize_flags(&command, argv);
-    let matches = command.try_get_matches_from(argv).map_err(|error| {
-        let found = describe_error(&error);
-        let hint = flags::hint(&found.argument, found.suggested.as_deref());
-        StartError::usage(found.message, hint)
-    })?;
-    if matches.get_one::<String>("help").is_some() {
-        return Ok(Invocation::Help);
-    }
-    let raw = RawFlags(&matches);
+pub(super) fn resolve(flags: &Bench) -> Result<BenchOptions, StartError> {
     // A URL with a path names no node, and its commas belong to the request.
     let split = |list: &String| parse_node_list(list).unwrap_or_else(|_| vec![list.clone()]);
     let mut texts = Vec::new();
-    for operand in raw.all("operands") {
+    for operand in &flags.operands {
         if parse_node_list(operand).is_ok() {
             check_address_list(operand)?;
         } else if url(operand).is_ok() && !is_address(operand) {
@@ -67,84 +47,74 @@ pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
         // A single operand keeps the default port of a URL, as with other load generators.
         texts.extend(if operand.contains(',') { split(operand) } else { vec![operand.clone()] });
     }
-    texts.extend(raw.all("url").flat_map(split));
+    texts.extend(flags.urls.iter().flat_map(split));
     let urls = texts.iter().map(|text| url(text)).collect::<Result<Vec<_>, _>>()?;
-    let options = parse_options(&raw, urls)?;
-    check_flags_have_effect(&raw, &options)?;
-    Ok(Invocation::Run(Box::new(options)))
+    let options = options_for(flags, urls)?;
+    check_flags_have_effect(flags, &options)?;
+    Ok(options)
 }
 
-fn parse_options(raw: &RawFlags<'_>, urls: Vec<Url>) -> Result<BenchOptions, StartError> {
-    let fields = fields(raw)?;
-    let workload = workload(raw)?;
-    check_urls(raw, &urls, workload)?;
-    let duration = raw.duration("z")?;
-    if duration == Some(Duration::ZERO) {
+fn options_for(flags: &Bench, urls: Vec<Url>) -> Result<BenchOptions, StartError> {
+    let fields = fields(flags)?;
+    check_urls(flags, &urls)?;
+    if flags.duration == Some(Duration::ZERO) {
         return Err(invalid_value("z", "0", "a duration such as 10s"));
     }
-    let requests = match duration {
-        Some(_) => None,
-        None => Some(raw.number("n", 1, u64::MAX >> 1)?),
-    };
+    let requests = flags.duration.is_none().then_some(flags.requests);
     // Connections beyond the number of requests would stay idle.
     let connections_max = usize::try_from(requests.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
-    let connections = raw.count("c")?.min(connections_max);
-    raw.is_on("disable-compression")?;
-    raw.is_on("disable-redirects")?;
-    raw.is_on("h2")?;
-    let threads = match raw.text("cpus") {
-        None => None,
-        Some(_) => Some(raw.number("cpus", 1, THREADS_MAX)? as usize),
-    };
+    let connections = flags.connections.min(connections_max);
     let plan = LoadPlan {
         targets: Vec::new(),
         threads: 0,
         requests,
-        duration,
+        duration: flags.duration,
         connections,
-        pipeline: pipeline(raw, workload)?,
-        rate: rate(raw, connections)?,
-        warmup: raw.duration("warmup")?.unwrap_or_default(),
-        timeout: match raw.duration("t")? {
-            None => Duration::from_secs(20),
-            Some(Duration::ZERO) => Duration::MAX,
-            Some(limit) => limit,
-        },
-        keep_alive: !raw.is_on("disable-keepalive")?,
-        seed: raw.number("seed", 0, u64::MAX)?,
-        awake: raw.is_on("awake")?,
-        verify: raw.is_on("verify")?,
-        loaded: raw.is_on("load")?,
+        pipeline: pipeline(flags)?,
+        rate: rate(flags, connections)?,
+        warmup: flags.warmup,
+        timeout: if flags.timeout == Some(Duration::ZERO) { Duration::MAX } else { flags.timeout.unwrap_or(TIMEOUT) },
+        keep_alive: !flags.disable_keepalive,
+        seed: flags.seed,
+        awake: flags.awake,
+        verify: flags.verify,
+        loaded: flags.load,
         fields: fields.constant,
-        query: consistency(raw)?,
-        ttl: ttl(raw)?,
-        work: work(raw, workload, fields.varying)?,
+        query: flags.consistency.as_ref().map(|level| format!("consistency={level}")).unwrap_or_default(),
+        ttl: flags.ttl,
+        work: work(flags, fields.varying)?,
     };
     Ok(BenchOptions {
         urls,
-        reports_timeliness: plan.rate.is_some() && raw.duration("t")?.is_some_and(|timeout| !timeout.is_zero()),
+        reports_timeliness: plan.rate.is_some() && flags.timeout.is_some_and(|timeout| !timeout.is_zero()),
         plan,
-        threads,
-        workload,
+        threads: flags.cpus.map(|cpus| cpus as usize),
+        workload: flags.workload,
         authorized: fields.authorized,
-        host: host(raw)?,
-        proxy: proxy(raw)?,
-        max_errors: percent(raw)?,
-        reports: Reports::from_flags(raw)?,
-        clean: raw.is_on("clean")?,
-        quiet: raw.is_on("quiet")?,
+        host: flags.host.clone(),
+        proxy: proxy(flags)?,
+        max_errors: flags.max_errors,
+        reports: Reports::from_flags(flags)?,
+        clean: flags.clean,
+        quiet: flags.quiet,
     })
 }
 
-fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Result<(), StartError> {
+fn check_urls(flags: &Bench, urls: &[Url]) -> Result<(), StartError> {
     if urls.is_empty() {
         // A flag whose value was forgotten consumes the URL as its value.
         let is_url = |value: &&str| {
             let port = value.split_once(':').map(|(_, port)| port);
             port.is_some_and(|port| port.starts_with("//") || port.starts_with(char::is_numeric))
         };
-        let mut files = FLAGS.iter().filter(|flag| flag.value == "file");
-        let taken = files.find_map(|flag| Some((flag.name, raw.text(flag.name).filter(is_url)?)));
+        let files = [
+            ("D", &flags.body_file),
+            ("json", &flags.json),
+            ("csv", &flags.csv),
+            ("hdr", &flags.hdr),
+            ("html", &flags.html),
+        ];
+        let taken = files.into_iter().find_map(|(flag, file)| Some((flag, file.as_deref().filter(is_url)?)));
         if let Some((flag, url)) = taken {
             return Err(StartError::usage(
                 format!("-{flag} took {url:?} for its file: there is no URL left"),
@@ -154,7 +124,7 @@ fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Resul
         let example = "kvstore bench -n 10000 -c 50 \"http://localhost:8081/get?key=a\"";
         return Err(StartError::usage("bench needs a URL", example));
     }
-    let Some(name) = workload else {
+    let Some(name) = flags.workload else {
         return Ok(());
     };
     let no_path = Template::parse("/").expect("a constant");
@@ -168,7 +138,7 @@ fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Resul
 }
 
 /// Rejects a flag that would have no effect, because the user expects one.
-fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result<(), StartError> {
+fn check_flags_have_effect(flags: &Bench, options: &BenchOptions) -> Result<(), StartError> {
     let keyed = match &options.plan.work {
         Workload::Mix { .. } | Workload::MultiGet { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => true,
         Workload::Custom { fields, body, .. } => {
@@ -180,21 +150,26 @@ fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result
     let any = options.workload.is_some();
     let writes = any || options.plan.loaded;
     let keys = "-workload, -load or {{key}} in the request";
-    for (flag, is_used, needs) in [
-        ("verify", any || !options.plan.verify, "-workload, whose values are known"),
-        ("clean", writes || !options.clean, "-workload or -load, whose keys are known"),
-        ("read-ratio", mixed, "-workload mixed or mget"),
-        ("scan-len", any, "-workload"),
-        ("consistency", writes, "-workload or -load"),
-        ("value-size", writes, "-workload or -load"),
-        ("values", writes, "-workload or -load"),
-        ("ttl", options.plan.loaded || options.plan.work.writes_values(), "-load, or a -workload that writes values"),
-        ("batch-size", writes, "-workload or -load"),
-        ("keys", writes || keyed, keys),
-        ("key-format", writes || keyed, keys),
-        ("dist", keyed, "-workload or {{key}} in the request"),
+    for (flag, is_given, is_used, needs) in [
+        ("verify", flags.verify, any, "-workload, whose values are known"),
+        ("clean", flags.clean, writes, "-workload or -load, whose keys are known"),
+        ("read-ratio", flags.read_ratio.is_some(), mixed, "-workload mixed or mget"),
+        ("scan-len", flags.scan_len.is_some(), any, "-workload"),
+        ("consistency", flags.consistency.is_some(), writes, "-workload or -load"),
+        ("value-size", flags.value_size.is_some(), writes, "-workload or -load"),
+        ("values", flags.values.is_some(), writes, "-workload or -load"),
+        (
+            "ttl",
+            flags.ttl.is_some(),
+            options.plan.loaded || options.plan.work.writes_values(),
+            "-load, or a -workload that writes values",
+        ),
+        ("batch-size", flags.batch_size.is_some(), writes, "-workload or -load"),
+        ("keys", flags.keys.is_some(), writes || keyed, keys),
+        ("key-format", flags.key_format.is_some(), writes || keyed, keys),
+        ("dist", flags.dist.is_some(), keyed, "-workload or {{key}} in the request"),
     ] {
-        if !is_used && raw.text(flag).is_some() {
+        if !is_used && is_given {
             let error = format!("-{flag} does nothing without {needs}");
             return Err(StartError::usage(error, HELP_HINT));
         }
@@ -202,23 +177,13 @@ fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result
     Ok(())
 }
 
-/// Returns the value of the `Host` header, if `-host` sets one.
-fn host(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
-    match raw.text("host") {
-        Some(host) if host.bytes().any(|byte| byte <= b' ' || byte == 0x7f) => {
-            Err(invalid_value("host", host, "a name without spaces and line ends"))
-        }
-        host => Ok(host.map(str::to_string)),
-    }
-}
-
 /// Returns the proxy's `host:port`. A proxy is allowed only for an explicit request, because the requests of a workload
 /// and of `-load` are meant for the nodes themselves.
-fn proxy(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
-    let Some(text) = raw.text("x") else {
+fn proxy(flags: &Bench) -> Result<Option<String>, StartError> {
+    let Some(text) = &flags.proxy else {
         return Ok(None);
     };
-    if raw.text("workload").is_some() || raw.is_on("load")? {
+    if flags.workload.is_some() || flags.load {
         let error = "-x does not go with -workload and -load, which talk to the nodes themselves";
         return Err(StartError::usage(error, HELP_HINT));
     }
@@ -233,9 +198,9 @@ fn proxy(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
 }
 
 /// Returns the rate in requests per second over all connections.
-fn rate(raw: &RawFlags<'_>, connections: usize) -> Result<Option<f64>, StartError> {
-    let from_q = raw.rate("q")?.map(|each| each * connections as f64);
-    match (from_q, raw.rate("rate")?) {
+fn rate(flags: &Bench, connections: usize) -> Result<Option<f64>, StartError> {
+    let from_q = flags.rate_per_connection.map(|each| each * connections as f64);
+    match (from_q, flags.rate) {
         (Some(_), Some(_)) => Err(StartError::usage(
             "-q and -rate are two ways to say one thing",
             "-q is per connection, -rate over all of them",
@@ -248,10 +213,10 @@ fn rate(raw: &RawFlags<'_>, connections: usize) -> Result<Option<f64>, StartErro
     }
 }
 
-fn pipeline(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<usize, StartError> {
-    let pipeline = raw.count("pipeline")?;
-    let is_sequential = matches!(workload, Some("ycsb-f" | QUEUE_WORKLOAD));
-    if pipeline > 1 && (is_sequential || raw.is_on("disable-keepalive")?) {
+fn pipeline(flags: &Bench) -> Result<usize, StartError> {
+    let pipeline = flags.pipeline;
+    let is_sequential = matches!(flags.workload, Some("ycsb-f" | QUEUE_WORKLOAD));
+    if pipeline > 1 && (is_sequential || flags.disable_keepalive) {
         return Err(StartError::usage(
             format!("-pipeline {pipeline} does not go with -disable-keepalive, ycsb-f or queue"),
             "their next request needs the response to the previous one",
@@ -260,27 +225,17 @@ fn pipeline(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<usize, StartEr
     Ok(pipeline)
 }
 
-fn percent(raw: &RawFlags<'_>) -> Result<f64, StartError> {
-    let value = raw.value("max-errors");
-    let share = value.trim_end_matches('%').parse().ok();
-    let share = share.filter(|share| (0.0..=100.0).contains(share));
-    share.ok_or_else(|| invalid_value("max-errors", value, "a percentage from 0 to 100"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::args::command::parse;
 
-    fn parsed(words: &[&str]) -> Result<Invocation, StartError> {
-        let argv: Vec<String> = words.iter().map(|word| (*word).to_string()).collect();
-        parse(&argv)
+    fn parsed(words: &[&str]) -> Result<BenchOptions, StartError> {
+        resolve(&parse(words)?)
     }
 
     fn run(words: &[&str]) -> BenchOptions {
-        match parsed(words) {
-            Ok(Invocation::Run(options)) => *options,
-            other => panic!("{words:?}: {other:?}"),
-        }
+        parsed(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
     #[test]
@@ -426,10 +381,5 @@ mod tests {
         }
         let near = parsed(&["-consistancy", "one", "h:1"]).expect_err("misspelt");
         assert!(near.hint.contains("did you mean -consistency?"), "{}", near.hint);
-    }
-
-    #[test]
-    fn the_help_flag_is_recognised() {
-        assert!(matches!(parsed(&["-help"]), Ok(Invocation::Help)));
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::flags::{RawFlags, invalid_value};
+use super::flags::{Bench, invalid_value};
 use crate::cli::config::paths::check_output_path;
 use crate::cli::{StartError, write_output};
 use crate::load::outcome::Outcome;
@@ -20,14 +20,6 @@ enum ReportFormat {
     Html,
 }
 
-/// The flags that name report files.
-const FILES: [(&str, ReportFormat); 4] = [
-    ("json", ReportFormat::Json),
-    ("csv", ReportFormat::Csv),
-    ("hdr", ReportFormat::Hdr),
-    ("html", ReportFormat::Html),
-];
-
 /// The reports a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reports {
@@ -39,8 +31,8 @@ pub(super) struct Reports {
 
 impl Reports {
     /// Reads the report flags. The path `-` means standard output.
-    pub(super) fn from_flags(raw: &RawFlags<'_>) -> Result<Reports, StartError> {
-        let mut printed = match raw.text("o") {
+    pub(super) fn from_flags(flags: &Bench) -> Result<Reports, StartError> {
+        let mut printed = match flags.output.as_deref() {
             None => None,
             Some("text") => Some(ReportFormat::Text),
             Some("csv") => Some(ReportFormat::Csv),
@@ -48,8 +40,13 @@ impl Reports {
             Some(other) => return Err(invalid_value("o", other, "text, csv or json")),
         };
         let mut files = Vec::new();
-        for (flag, kind) in FILES {
-            match raw.text(flag) {
+        for (flag, kind, path) in [
+            ("json", ReportFormat::Json, &flags.json),
+            ("csv", ReportFormat::Csv, &flags.csv),
+            ("hdr", ReportFormat::Hdr, &flags.hdr),
+            ("html", ReportFormat::Html, &flags.html),
+        ] {
+            match path.as_deref() {
                 Some("-") if printed.replace(kind).is_some_and(|other| other != kind) => {
                     return Err(StartError::usage(
                         format!("-{flag} - is one report too many for standard output"),
@@ -118,17 +115,13 @@ fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8], extras: Extras<'_>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::parser::normalize_flags;
-    use crate::cli::bench::flags::command;
+    use crate::cli::args::command::parse;
 
     #[test]
     fn one_report_may_go_to_standard_output() {
         let reports = |line: &str| {
-            let argv: Vec<String> = line.split(' ').map(str::to_string).collect();
-            let command = command();
-            let argv = normalize_flags(&command, &argv);
-            let matches = command.try_get_matches_from(argv).unwrap();
-            Reports::from_flags(&RawFlags(&matches)).map_err(|refused| refused.error)
+            let flags = parse(&Vec::from_iter(line.split(' '))).unwrap();
+            Reports::from_flags(&flags).map_err(|refused| refused.error)
         };
         let of = |printed, files: &[(&'static str, ReportFormat)]| {
             let files = files.iter();

@@ -1,47 +1,35 @@
-//! Parses the flags that describe the requests: workload or method, headers, body, keys and values.
+//! Makes the requests of a run from its flags: workload or method, headers, body, keys and values.
 
 use std::path::Path;
-use std::time::Duration;
 
 use base64::Engine;
 
-use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
+use super::flags::{BATCH_ITEMS, Bench, HELP_HINT, KEY_FORMAT, KEYS, METHOD, SCAN_ROWS, invalid_value, template};
 use crate::base::limits::MGET_BODY_KEYS_MAX;
 use crate::base::text;
 use crate::cli::StartError;
 use crate::cli::config::paths::check_input_path;
 use crate::load::keys::{Distribution, Keys};
-use crate::load::plan::{KeySpace, MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS, Workload, acts};
+use crate::load::plan::{KeySpace, MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, Workload, acts};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
-use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 use crate::rt::blocking_fs;
 
 /// The maximum size of a body from a file. Each connection holds a copy of the body.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) fn workload(raw: &RawFlags<'_>) -> Result<Option<&'static str>, StartError> {
-    let Some(name) = raw.text("workload") else {
-        return Ok(None);
-    };
-    let names = [&WORKLOADS[..], &[MGET_WORKLOAD, QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
-    let known = names.iter().copied().find(|known| *known == name);
-    let needs = || format!("one of {}", names.join(", "));
-    known.map(Some).ok_or_else(|| invalid_value("workload", name, &needs()))
-}
-
 /// Returns the requests to send. `fields` are the headers that contain placeholders.
-pub(super) fn work(raw: &RawFlags<'_>, workload: Option<&str>, fields: Template) -> Result<Workload, StartError> {
-    let Some(name) = workload else {
+pub(super) fn work(flags: &Bench, fields: Template) -> Result<Workload, StartError> {
+    let Some(name) = flags.workload else {
         // The method is converted to upper case, as `hey` does.
-        let method = raw.value("m").to_ascii_uppercase();
+        let method = flags.method.as_deref().unwrap_or(METHOD).to_ascii_uppercase();
         if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             return Err(invalid_value("m", &method, "a method such as GET or POST"));
         }
-        return Ok(Workload::Custom { body: body(raw, &method)?, method, fields, space: space(raw, workload)? });
+        return Ok(Workload::Custom { body: body(flags, &method)?, method, fields, space: space(flags)? });
     };
-    for flag in ["m", "d", "D"] {
-        if raw.text(flag).is_some() {
+    for (flag, value) in [("m", &flags.method), ("d", &flags.body), ("D", &flags.body_file)] {
+        if value.is_some() {
             let error = format!("-{flag} does not go with -workload, which makes its own requests");
             return Err(StartError::usage(error, HELP_HINT));
         }
@@ -51,47 +39,37 @@ pub(super) fn work(raw: &RawFlags<'_>, workload: Option<&str>, fields: Template)
         return Err(StartError::usage(error, HELP_HINT));
     }
     if name == QUEUE_WORKLOAD {
-        return queue(raw, space(raw, workload)?);
+        return queue(flags, space(flags)?);
     }
     if name == TRANSFER_WORKLOAD {
-        return transfer(raw, space(raw, workload)?);
+        return transfer(flags, space(flags)?);
     }
     if name == MGET_WORKLOAD {
-        return mget(raw, space(raw, workload)?);
+        return mget(flags, space(flags)?);
     }
-    let reads = read_ratio(raw)?.unwrap_or(MIXED_READ_PERCENT);
-    Ok(Workload::Mix {
-        ops: acts(name, reads).expect("every name in the table has acts"),
-        space: space(raw, workload)?,
-    })
+    let reads = flags.read_ratio.map_or(MIXED_READ_PERCENT, |percent| percent as u32);
+    Ok(Workload::Mix { ops: acts(name, reads).expect("every name in the table has acts"), space: space(flags)? })
 }
 
 /// The share of gets in the workload `mixed`, unless `-read-ratio` is given.
 const MIXED_READ_PERCENT: u32 = 70;
 
-fn read_ratio(raw: &RawFlags<'_>) -> Result<Option<u32>, StartError> {
-    match raw.text("read-ratio") {
-        None => Ok(None),
-        Some(_) => Ok(Some(raw.number("read-ratio", 0, 100)? as u32)),
-    }
-}
-
-fn mget(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
-    let refused = |needs: String| Err(invalid_value("batch-size", raw.value("batch-size"), &needs));
+fn mget(flags: &Bench, space: KeySpace) -> Result<Workload, StartError> {
+    let refused = |needs: String| Err(invalid_value("batch-size", &space.batch_items.to_string(), &needs));
     if space.batch_items > MGET_BODY_KEYS_MAX {
         return refused(format!("an mget reads at most {MGET_BODY_KEYS_MAX} keys"));
     }
     if space.batch_items as u64 > space.keys.count() {
         return refused(format!("an mget reads different keys, and -keys is only {}", space.keys.count()));
     }
-    Ok(Workload::MultiGet { reads: read_ratio(raw)?.unwrap_or(100), space })
+    Ok(Workload::MultiGet { reads: flags.read_ratio.map_or(100, |percent| percent as u32), space })
 }
 
 /// The key format of a queue must keep at least this many jobs in order, and twice the number that `-load` writes.
 const QUEUE_JOBS_MIN: u64 = 100_000_000;
 
-fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
-    if raw.text("dist").is_some() {
+fn queue(flags: &Bench, space: KeySpace) -> Result<Workload, StartError> {
+    if flags.dist.is_some() {
         let error = "-dist does not go with -workload queue, which takes its keys in order";
         return Err(StartError::usage(error, HELP_HINT));
     }
@@ -99,7 +77,7 @@ fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
     if !space.format.sorts(jobs) {
         let digits = (jobs - 1).ilog10() + 1;
         let needs = format!("jobs must sort by age, which needs at least {{seq:{digits:02}}}");
-        return Err(invalid_value("key-format", raw.value("key-format"), &needs));
+        return Err(invalid_value("key-format", flags.key_format.as_deref().unwrap_or(KEY_FORMAT), &needs));
     }
     Ok(Workload::Queue { space })
 }
@@ -107,24 +85,32 @@ fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
 /// The default key format of accounts. The keys of the other workloads may have values that are not counters.
 const ACCOUNT_FORMAT: &str = "bench-account:{seq:08}";
 
-fn transfer(raw: &RawFlags<'_>, mut space: KeySpace) -> Result<Workload, StartError> {
-    for flag in ["load", "verify", "value-size", "values", "ttl", "batch-size", "scan-len"] {
-        if raw.text(flag).is_some() {
+fn transfer(flags: &Bench, mut space: KeySpace) -> Result<Workload, StartError> {
+    for (flag, is_given) in [
+        ("load", flags.load),
+        ("verify", flags.verify),
+        ("value-size", flags.value_size.is_some()),
+        ("values", flags.values.is_some()),
+        ("ttl", flags.ttl.is_some()),
+        ("batch-size", flags.batch_size.is_some()),
+        ("scan-len", flags.scan_len.is_some()),
+    ] {
+        if is_given {
             let error = format!("-{flag} does not go with -workload transfer");
             return Err(StartError::usage(error, "its keys are counters that begin at 0"));
         }
     }
     if space.keys.count() < 2 {
-        return Err(invalid_value("keys", raw.value("keys"), "at least 2 accounts"));
+        return Err(invalid_value("keys", &space.keys.count().to_string(), "at least 2 accounts"));
     }
-    if raw.text("key-format").is_none() {
+    if flags.key_format.is_none() {
         space.format = ACCOUNT_FORMAT.parse().expect("a constant");
     }
     Ok(Workload::Transfer { space })
 }
 
-fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError> {
-    match (raw.text("d"), raw.text("D")) {
+fn body(flags: &Bench, method: &str) -> Result<Option<Template>, StartError> {
+    match (&flags.body, &flags.body_file) {
         // For methods that define a body, servers expect a length, even if it is 0 (RFC 9110 8.6).
         (None, None) => Ok(matches!(method, "POST" | "PUT" | "PATCH").then(Template::default)),
         (Some(text), None) => template("-d", text).map(Some),
@@ -164,29 +150,24 @@ fn body_of_file(bytes: &[u8]) -> Result<Template, &'static str> {
     }
 }
 
-fn space(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<KeySpace, StartError> {
-    let distribution = distribution(raw, workload)?;
+fn space(flags: &Bench) -> Result<KeySpace, StartError> {
+    let format = flags.key_format.as_deref().unwrap_or(KEY_FORMAT);
     Ok(KeySpace {
-        format: raw.parsed("key-format")?,
-        values: values(raw, sizes(raw, workload)?)?,
-        batch_items: raw.count("batch-size")?,
-        scan_rows: raw.count("scan-len")?,
-        scan_rows_vary: workload == Some("ycsb-e"),
-        keys: Keys::new(distribution, raw.number("keys", 1, 1 << 40)?),
+        format: format.parse().map_err(|needs| invalid_value("key-format", format, needs))?,
+        values: values(flags, sizes(flags))?,
+        batch_items: flags.batch_size.unwrap_or(BATCH_ITEMS),
+        scan_rows: flags.scan_len.unwrap_or(SCAN_ROWS),
+        scan_rows_vary: flags.workload == Some("ycsb-e"),
+        keys: Keys::new(distribution(flags), flags.keys.unwrap_or(KEYS)),
     })
 }
 
-fn values(raw: &RawFlags<'_>, sizes: Sizes) -> Result<Values, StartError> {
-    match raw.value("values") {
+fn values(flags: &Bench, sizes: Sizes) -> Result<Values, StartError> {
+    match flags.values.as_deref().unwrap_or("random") {
         "random" => Ok(Values::new(sizes)),
         "json" => Ok(Values::json(sizes)),
         other => Err(invalid_value("values", other, "random or json; -value-size sets their length")),
     }
-}
-
-pub(super) fn ttl(raw: &RawFlags<'_>) -> Result<Option<Duration>, StartError> {
-    let parse = |text: &str| parse_ttl(text.as_bytes()).ok_or_else(|| invalid_value("ttl", text, BAD_TTL));
-    raw.text("ttl").map(parse).transpose()
 }
 
 /// The length of a value unless `-value-size` is given.
@@ -194,11 +175,11 @@ const VALUE_BYTES: usize = 100;
 /// The length of a YCSB record: ten fields of 100 bytes.
 const YCSB_VALUE_BYTES: usize = 1_000;
 
-fn sizes(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<Sizes, StartError> {
-    match workload {
-        _ if raw.text("value-size").is_some() => raw.parsed("value-size"),
-        Some(name) if name.starts_with("ycsb") => Ok(Sizes::Fixed(YCSB_VALUE_BYTES)),
-        _ => Ok(Sizes::Fixed(VALUE_BYTES)),
+fn sizes(flags: &Bench) -> Sizes {
+    match flags.workload {
+        _ if let Some(chosen) = flags.value_size => chosen,
+        Some(name) if name.starts_with("ycsb") => Sizes::Fixed(YCSB_VALUE_BYTES),
+        _ => Sizes::Fixed(VALUE_BYTES),
     }
 }
 
@@ -210,20 +191,22 @@ pub(super) struct Headers {
     pub(super) authorized: bool,
 }
 
-pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
-    let mut lines: Vec<String> = raw.all("H").cloned().collect();
+pub(super) fn fields(flags: &Bench) -> Result<Headers, StartError> {
+    let mut lines = flags.headers.clone();
     let is_of = |line: &str, name: &str| {
         let found = line.split_once(':');
         found.is_some_and(|(found, _)| found.eq_ignore_ascii_case(name))
     };
-    for (flag, name) in [("T", "Content-Type"), ("A", "Accept"), ("U", "User-Agent")] {
-        if let Some(value) = raw.text(flag)
+    for (name, value) in
+        [("Content-Type", &flags.content_type), ("Accept", &flags.accept), ("User-Agent", &flags.user_agent)]
+    {
+        if let Some(value) = value
             && !lines.iter().any(|line| is_of(line, name))
         {
             lines.push(format!("{name}: {value}"));
         }
     }
-    if let Some(user_password) = raw.text("a") {
+    if let Some(user_password) = &flags.user_password {
         let encoded = base64::engine::general_purpose::STANDARD.encode(user_password);
         lines.push(format!("Authorization: Basic {encoded}"));
     }
@@ -256,19 +239,11 @@ pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
     Ok(Headers { constant, varying: template("-H", &varying)?, authorized })
 }
 
-pub(super) fn consistency(raw: &RawFlags<'_>) -> Result<String, StartError> {
-    match raw.text("consistency") {
-        None => Ok(String::new()),
-        Some(level @ ("one" | "quorum" | "local_quorum" | "all")) => Ok(format!("consistency={level}")),
-        Some(other) => Err(invalid_value("consistency", other, "one, quorum or all, or local_quorum")),
-    }
-}
-
-fn distribution(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<Distribution, StartError> {
-    match workload {
-        _ if raw.text("dist").is_some() => raw.parsed("dist"),
-        Some("ycsb-d") => Ok(Distribution::Latest),
-        Some(name) if name.starts_with("ycsb") => Ok(Distribution::ScrambledZipfian),
-        _ => Ok(Distribution::Uniform),
+fn distribution(flags: &Bench) -> Distribution {
+    match flags.workload {
+        _ if let Some(chosen) = flags.dist => chosen,
+        Some("ycsb-d") => Distribution::Latest,
+        Some(name) if name.starts_with("ycsb") => Distribution::ScrambledZipfian,
+        _ => Distribution::Uniform,
     }
 }

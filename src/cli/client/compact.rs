@@ -1,17 +1,50 @@
 //! `kvstore compact`: makes each named node free all the disk space that it can. The nodes take turns, so that only one
 //! replica is slowed down at a time.
 
+use std::process::ExitCode;
+
 use super::per_node::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, for_each_node, request_status};
 use super::progress::{Progress, megabytes};
+use super::shared_flags::{ADMIN_TOKEN_NOTE, Connection, NO_PROGRESS, URLS, timeout};
 use crate::cli::StartError;
+use crate::cli::args::{Command, Help};
 use crate::http::Method;
-use crate::remote::client::{Client, Options};
+use crate::remote::client::Client;
 use crate::store::compaction::manual::CompactionStatus;
 
 const PATH: &str = "/compact";
 
-pub(super) fn compact(options: Options) -> Result<(), StartError> {
-    for_each_node(options, |node| compact_node(node).map(|freed| format!("freed {}", megabytes(freed))))
+#[derive(clap::Args)]
+pub(in crate::cli) struct Compact {
+    urls: Vec<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Compact {
+    const HELP: Help = Help {
+        usage: &[("kvstore compact [flags] [URL..]", "")],
+        about: "Frees the disk space of deleted, overwritten and expired values on each named node, one node at a \
+                time.",
+        shared_flags: &[
+            URLS,
+            timeout("60s", "how long to wait for each answer; the compaction may take longer"),
+            NO_PROGRESS,
+        ],
+        notes: &[
+            "A node keeps serving, and may rewrite all its data. It continues if this command is interrupted.",
+            "Files that a backup on the node shares keep their space until that backup is removed.",
+            ADMIN_TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 not done or only partly done",
+        ],
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let options = self.connection.admin_options(&self.urls)?;
+        for_each_node(options, |node| compact_node(node).map(|freed| format!("freed {}", megabytes(freed))))?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// Starts the compaction of one node and waits for it. Returns the bytes that it has freed.

@@ -5,29 +5,82 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io::IsTerminal;
+use std::process::ExitCode;
 
 use serde_json::json;
 
 use super::ndjson::escape_separators;
 use super::pages::{KeySize, Pages, Range};
 use super::progress::Progress;
+use super::shared_flags::{
+    Bytes, CONSISTENCY, Connection, DASH_HINT, NO_PROGRESS, Prefix, TOKEN_NOTE, bytes, count, timeout, url,
+};
 use super::{print, warn};
 use crate::base::quote::escape_invisible;
 use crate::base::units::show_bytes;
 use crate::cli::StartError;
+use crate::cli::args::{Command, Help, SharedFlag, usage_error};
 use crate::http::Method;
 use crate::node::shared::prefix_usage::PrefixUsage;
 use crate::remote::Request;
 use crate::remote::client::{Client, RequestKind};
 
-/// The arguments of `kvstore du`.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Du {
-    pub(super) prefix: String,
-    pub(super) delimiter: String,
-    /// If set, this many keys are listed instead of the prefixes.
-    pub(super) largest: Option<u64>,
-    pub(super) json: bool,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Du {
+    #[command(flatten)]
+    prefix: Prefix,
+    /// the text that separates the levels of a key
+    #[arg(long, value_name = "text", default_value = "/", value_parser = bytes())]
+    delimiter: Bytes,
+    /// instead, print this many keys with the largest values, from all levels
+    #[arg(long, value_name = "number", value_parser = count)]
+    largest: Option<u64>,
+    /// print one line of JSON for each prefix or key, with the exact bytes
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Du {
+    const HELP: Help = Help {
+        usage: &[("kvstore du [flags] [PREFIX]", "")],
+        about: "Prints the number of keys and the size of their values for each common prefix one level below PREFIX, \
+                largest first. Each value counts once, uncompressed.",
+        shared_flags: &[
+            url("nodes to connect to; if one is silent or answers 503, the next is tried [KVSTORE_URL, or the node \
+                 that is configured here]"),
+            SharedFlag::new("r", "number of replicas to read [the node's setting]"),
+            CONSISTENCY,
+            timeout("60s", "how long to wait for each answer"),
+            NO_PROGRESS,
+        ],
+        notes: &[TOKEN_NOTE, "Exit codes: 0 done, 2 usage, 3 refused, or no answer"],
+        wrong_operands: "du takes one PREFIX",
+        hint: DASH_HINT,
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let (Ok(prefix), Ok(delimiter)) = (str::from_utf8(self.prefix.bytes()), str::from_utf8(&self.delimiter)) else {
+            return Err(usage_error("PREFIX and -delimiter must be UTF-8"));
+        };
+        if delimiter.is_empty() {
+            return Err(usage_error("-delimiter is empty"));
+        }
+        let nodes = &mut self.connection.client()?;
+        self.connection.hint_at_wildcard(prefix.as_bytes());
+        let text = match (self.largest, self.json) {
+            (None, false) => group_table(&groups(nodes, prefix, delimiter)?) + &limit_table(&limits(nodes, prefix)),
+            (None, true) => {
+                group_lines(&groups(nodes, prefix, delimiter)?, prefix) + &limit_lines(&limits(nodes, prefix))
+            }
+            (Some(count), false) => key_table(&largest_keys(nodes, prefix, count)?),
+            (Some(count), true) => key_lines(&largest_keys(nodes, prefix, count)?),
+        };
+        print(&escape_separators(text.as_bytes()))?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// The keys with one common prefix.
@@ -37,16 +90,6 @@ struct Group {
     prefix: Option<String>,
     keys: u64,
     bytes: u64,
-}
-
-pub(super) fn du(nodes: &mut Client, du: &Du) -> Result<(), StartError> {
-    let text = match (du.largest, du.json) {
-        (None, false) => group_table(&groups(nodes, du)?) + &limit_table(&limits(nodes, &du.prefix)),
-        (None, true) => group_lines(&groups(nodes, du)?, &du.prefix) + &limit_lines(&limits(nodes, &du.prefix)),
-        (Some(count), false) => key_table(&largest_keys(nodes, &du.prefix, count)?),
-        (Some(count), true) => key_lines(&largest_keys(nodes, &du.prefix, count)?),
-    };
-    print(&escape_separators(text.as_bytes())).map(drop)
 }
 
 /// Visits the keys with a prefix in ascending order.
@@ -66,11 +109,11 @@ fn scan(nodes: &mut Client, prefix: &str, mut visit: impl FnMut(KeySize)) -> Res
 }
 
 /// Returns the groups one level down, largest first.
-fn groups(nodes: &mut Client, du: &Du) -> Result<Vec<Group>, StartError> {
+fn groups(nodes: &mut Client, parent: &str, delimiter: &str) -> Result<Vec<Group>, StartError> {
     // The first group has the keys without a common prefix. The keys of each other group are adjacent.
     let mut groups = vec![Group::default()];
-    scan(nodes, &du.prefix, |row| {
-        let prefix = common_prefix(&row.key, du);
+    scan(nodes, parent, |row| {
+        let prefix = common_prefix(&row.key, parent, delimiter);
         if prefix.is_some() && groups.last().is_none_or(|last| last.prefix.as_deref() != prefix) {
             groups.push(Group { prefix: prefix.map(str::to_owned), ..Group::default() });
         }
@@ -83,8 +126,8 @@ fn groups(nodes: &mut Client, du: &Du) -> Result<Vec<Group>, StartError> {
     Ok(groups)
 }
 
-fn common_prefix<'a>(key: &'a str, du: &Du) -> Option<&'a str> {
-    let (_, rest) = key.strip_prefix(&du.prefix)?.split_once(&du.delimiter)?;
+fn common_prefix<'a>(key: &'a str, parent: &str, delimiter: &str) -> Option<&'a str> {
+    let (_, rest) = key.strip_prefix(parent)?.split_once(delimiter)?;
     key.strip_suffix(rest)
 }
 

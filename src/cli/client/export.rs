@@ -9,12 +9,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use self::resume::{Beginning, Moment};
 use self::stale::{StaleKeys, StaleSlices};
 use super::failure::prepend_hint;
 use super::pages::{Pages, Range, fix_time};
 use super::progress::Progress;
+use super::shared_flags::{BULK_TIMEOUT, Bounds, Bytes, CONSISTENCY, Connection, NO_PROGRESS, URLS, bytes, path};
 use super::{ndjson, not_done, print, warn};
 use crate::base::condition::record::{Record, RecordState};
 use crate::base::hash::partitioner::Partitioner;
@@ -24,6 +26,8 @@ use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved
 use crate::base::row_meta::TransactionId;
 use crate::base::slices::Slices;
 use crate::cli::StartError;
+use crate::cli::args::url::check_address_list;
+use crate::cli::args::{Command, Help, SINGLE_VALUED, SharedFlag, usage_error};
 use crate::cli::backups;
 use crate::cli::backups::coverage::Coverage;
 use crate::cli::config::paths::check_input_path;
@@ -38,21 +42,88 @@ use crate::store::format::Owner;
 use crate::store::offline;
 use crate::store::offline::ShardFiles;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Export {
-    pub(super) range: Range,
-    /// The directories to read instead of a cluster.
-    pub(super) dirs: Vec<PathBuf>,
-    /// The file of an interrupted export, which is completed instead of printing.
-    pub(super) file: Option<PathBuf>,
-    /// The directories need not be a majority of the replicas of every key in the range.
-    pub(super) partial: bool,
-    /// Also print the values that have expired since the backup was made.
-    pub(super) as_of_backup: bool,
-    /// Also print the keys that only former replicas have.
-    pub(super) keeps_stale: bool,
-    /// Continue in the present even if the file may be the beginning of a snapshot.
-    pub(super) force: bool,
+#[derive(Clone, clap::Args)]
+pub(in crate::cli) struct Export {
+    urls: Vec<String>,
+    /// read a backup or a stopped node's directory instead; give a cluster backup, or one -dir per member
+    #[arg(long = "dir", value_name = "dir", value_parser = path())]
+    dirs: Vec<PathBuf>,
+    /// with -dir: continue even without a majority of each key's replicas
+    #[arg(long)]
+    partial: bool,
+    /// with -dir: also print the values that have expired since the backup was made
+    #[arg(long)]
+    as_of_backup: bool,
+    /// with -dir: also print the keys that only former replicas have, even deleted ones
+    #[arg(long = "keep-stale")]
+    keeps_stale: bool,
+    /// export only keys with this prefix
+    #[arg(long, value_name = "prefix", group = SINGLE_VALUED, value_parser = bytes())]
+    prefix: Option<Bytes>,
+    #[command(flatten)]
+    bounds: Bounds,
+    /// complete the file of an interrupted export instead of printing; use the same flags
+    #[arg(long = "continue", value_name = "file", value_parser = path())]
+    file: Option<PathBuf>,
+    /// with -continue: the first run had no -as-of, although the file does not record that
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Export {
+    const HELP: Help = Help {
+        usage: &[("kvstore export [flags] [URL..] > FILE", "")],
+        about: "Prints all rows in byte order, one line of JSON each, then a line with the row count. kvstore import \
+                reads this format.",
+        shared_flags: &[
+            SharedFlag::new("r", "number of replicas to read [a majority]").after("force"),
+            CONSISTENCY.after("force"),
+            URLS,
+            BULK_TIMEOUT,
+            NO_PROGRESS,
+        ],
+        ..Help::BULK
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        self.check()?;
+        let options = Options { as_of: self.bounds.time.as_of, ..self.connection.options_with(&self.urls)? };
+        self.connection.hint_at_wildcard(&self.range().prefix);
+        self.dirs.iter().chain(&self.file).try_for_each(|path| check_input_path(path))?;
+        if self.dirs.is_empty() {
+            from_nodes(&self, options)?;
+        } else {
+            from_dirs(self, options.quiet).map_err(not_done)?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Export {
+    fn range(&self) -> Range {
+        self.bounds.range(self.prefix.as_deref().unwrap_or_default(), false)
+    }
+
+    fn check(&self) -> Result<(), StartError> {
+        let reads_dirs = !self.dirs.is_empty();
+        if reads_dirs && (self.connection.url.is_some() || !self.urls.is_empty()) {
+            return Err(usage_error("export reads nodes or directories, each after a -dir of its own"));
+        }
+        if !reads_dirs && (self.partial || self.as_of_backup || self.keeps_stale) {
+            return Err(usage_error("-keep-stale, -partial and -as-of-backup go with -dir"));
+        }
+        let hint = "kvstore export URL > FILE writes a file, -prefix PREFIX selects keys, and -dir DIR reads a backup";
+        self.urls.iter().try_for_each(|url| check_address_list(url)).map_err(|error| prepend_hint(hint, error))?;
+        match self.bounds.time.as_of {
+            Some(_) if reads_dirs => Err(usage_error("-as-of reads running nodes, and cannot be combined with -dir")),
+            Some(ReadTime::Now | ReadTime::Ago(_)) if self.file.is_some() => {
+                Err(usage_error("with -continue, -as-of needs the absolute time that the first run has printed"))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The destination of an export: standard output, or the file of `-continue`.
@@ -67,22 +138,16 @@ struct Output {
 
 const CHECK_HINT: &str = "kvstore check names all damage, and kvstore salvage copies what is left";
 
-pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartError> {
-    let quiet = options.quiet;
-    export.dirs.iter().chain(&export.file).try_for_each(|path| check_input_path(path))?;
-    if !export.dirs.is_empty() {
-        return from_dirs(export, quiet).map_err(not_done);
-    }
-    let whole_range = export.range.clone();
-    let mut output = Output::open(&mut export, quiet)?;
+fn from_nodes(export: &Export, options: Options) -> Result<(), StartError> {
+    let (mut output, rest) = Output::open(export)?;
     let as_of = options.as_of.or(output.beginning.snapshot_time().map(ReadTime::Fixed));
     let mut nodes = Client::from_settings(Options { as_of, ..options.clone() })?.for_bulk();
     if as_of.is_some() {
-        let at = fix_time(&mut nodes, &whole_range)?;
+        let at = fix_time(&mut nodes, &export.range())?;
         output.progress.note(&format!("exporting with -as-of {}", show_read_time(at)));
         // The file's own time is no proof alone, because it remains when another program overwrites the file.
         if options.as_of.is_none() || output.beginning.snapshot_time() != Some(at) {
-            output.beginning.check_is_snapshot(&mut nodes, whole_range)?;
+            output.beginning.check_is_snapshot(&mut nodes, export.range())?;
         }
         output.record(Some(Moment::Snapshot(at)));
     } else {
@@ -92,7 +157,7 @@ pub(super) fn export(mut export: Export, options: Options) -> Result<(), StartEr
         output.record_present();
     }
     linux::keep_buffers();
-    let mut pages = Pages::new(&export.range, None, false);
+    let mut pages = Pages::new(&rest, None, false);
     loop {
         match pages.next(&mut nodes) {
             Ok(Some(page)) if output.add(page.text.as_bytes(), page.rows)? => {}
@@ -127,7 +192,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     }
     let mut requested = Slices::NONE;
     for identity in locked.iter().filter_map(|dir| dir.identity) {
-        requested.union(&requested_slices(identity.partitioner, &export.range));
+        requested.union(&requested_slices(identity.partitioner, &export.range()));
     }
     let clusters = check_coverage(&dirs, &requested, &export, quiet)?;
     let mut stale = Vec::new();
@@ -258,17 +323,17 @@ async fn from_trees(
     rt: &Rt,
     trees: &[ShardFiles],
     mut stale: StaleKeys,
-    mut export: Export,
+    export: Export,
     now_ms: u64,
     quiet: bool,
 ) -> Result<(), StartError> {
     let committed = Committed::read(rt, trees).await?;
-    let mut output = Output::open(&mut export, quiet)?;
+    let (mut output, rest) = Output::open(&export)?;
     if output.beginning.snapshot_time().is_some() {
         return Err(StartError::new("the file was begun with -as-of", "continue it from the nodes, without -dir"));
     }
     output.record_present();
-    let Range { prefix, start, end, .. } = &export.range;
+    let Range { prefix, start, end, .. } = &rest;
     let mut text = Vec::new();
     let mut rows = 0;
     let mut is_output_open = Ok(true);
@@ -308,20 +373,22 @@ async fn from_trees(
 }
 
 impl Output {
-    /// Opens the output. With `-continue`, moves the start of the range past the rows that the file already has.
-    fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
+    /// Opens the output. Also returns the range that is left, which with `-continue` begins after the rows in the file.
+    fn open(export: &Export) -> Result<(Output, Range), StartError> {
+        let mut range = export.range();
         let mut file = None;
         let mut beginning = Beginning::default();
-        if let Some(path) = export.file.take() {
+        if let Some(path) = export.file.clone() {
             let hint = "-continue takes the file of an interrupted export; this one is left as it is";
             let refused = |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
             let opened = AppendFile::open(&path).map_err(refused)?;
             beginning = Beginning::read(&opened).map_err(refused)?;
-            beginning.check_range(&export.range)?;
-            export.range.start = beginning.next_key().max(std::mem::take(&mut export.range.start));
+            beginning.check_range(&range)?;
+            range.start = beginning.next_key().max(range.start);
             file = Some((path, opened));
         }
-        Ok(Output { file, moment: beginning.moment, beginning, progress: Progress::start(quiet) })
+        let progress = Progress::start(export.connection.quiet);
+        Ok((Output { file, moment: beginning.moment, beginning, progress }, range))
     }
 
     /// Says nothing about the rows that the file already has, whose moment may be unknown.

@@ -1,10 +1,15 @@
 //! `kvstore top`: shows the busiest keys and clients of the cluster.
 
 use std::io::IsTerminal;
+use std::process::ExitCode;
 use std::time::Duration;
 
+use super::shared_flags::{Connection, TOKEN_NOTE, URLS};
 use super::{not_done, print};
+use crate::base::limits::TOP_ENTRIES_MAX;
 use crate::base::quote::escape_invisible;
+use crate::cli::args::{Command, Help};
+use crate::cli::config::parse::integer;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::Method;
@@ -14,18 +19,45 @@ use crate::remote::client::{Client, Error, RequestKind};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-/// The options of `kvstore top`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TopOptions {
-    pub(super) once: bool,
-    pub(super) json: bool,
-    /// The most rows in each table.
-    pub(super) limit: usize,
+#[derive(clap::Args)]
+pub(in crate::cli) struct TopCommand {
+    urls: Vec<String>,
+    /// print the figures once and exit
+    #[arg(long)]
+    once: bool,
+    /// print them as one line of JSON
+    #[arg(long)]
+    json: bool,
+    /// most keys, and most clients, to show
+    #[arg(long, value_name = "number", default_value = "10")]
+    #[arg(value_parser = |text: &str| integer::<usize>(text, 1..=TOP_ENTRIES_MAX as u64))]
+    limit: usize,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for TopCommand {
+    const HELP: Help = Help {
+        usage: &[("kvstore top [flags] [URL..]", "")],
+        about: "Shows the busiest keys and clients of the whole cluster in the last minute, every 2 s.",
+        shared_flags: &[URLS],
+        notes: &[
+            "The figures are estimated from samples. A token with prefixes may not read them.",
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 refused, or no answer",
+        ],
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        top(&mut Client::from_settings(self.connection.options_with(&self.urls)?)?, &self)?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// Prints the figures until the command is interrupted. Only a failure of the first request ends it, so that it keeps
 /// running while a node restarts.
-pub(super) fn top(nodes: &mut Client, options: TopOptions) -> Result<(), StartError> {
+fn top(nodes: &mut Client, options: &TopCommand) -> Result<(), StartError> {
     let (before, after) = if options.once || options.json {
         ("", "")
     } else if std::io::stdout().is_terminal() {
@@ -60,7 +92,7 @@ fn check_complete(top: &Top) -> Result<(), StartError> {
     Err(not_done(StartError::new(error, "kvstore status shows why they did not answer")))
 }
 
-fn fetch(nodes: &mut Client, options: TopOptions) -> Result<Top, Error> {
+fn fetch(nodes: &mut Client, options: &TopCommand) -> Result<Top, Error> {
     let mut top: Top = nodes.json(Method::Get, "/top?cluster=true", RequestKind::Read)?;
     top.keys.truncate(options.limit);
     top.groups.truncate(options.limit);

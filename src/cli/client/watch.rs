@@ -1,31 +1,90 @@
 //! `kvstore watch`: prints the lines of `/watch`. Whenever the stream breaks, it resumes from the last `next` token.
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::Value;
 
+use super::shared_flags::{
+    Bytes, Connection, DASH_HINT, Prefix, TOKEN_NOTE, bytes, explain_prefix_switch, key, quiet, timeout,
+};
 use super::{print, warn};
 use crate::base::limits::{WATCH_HEARTBEAT, WATCH_HEARTBEAT_MIN};
 use crate::base::time::Instant;
 use crate::cli::StartError;
+use crate::cli::args::{ArgError, Command, Help, SINGLE_VALUED, usage_error};
+use crate::node::api::request::watch_query::parse_failover;
 use crate::remote::client::{Client, Error, put_parameter};
 use crate::rt::threaded::Clock;
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Watch {
-    pub(super) prefix: Vec<u8>,
-    /// Watch only the key that equals the prefix.
-    pub(super) exact: bool,
-    /// Print the current keys before the changes.
-    pub(super) with_state: bool,
-    /// The resume token, or empty if there is none.
-    pub(super) after: Vec<u8>,
-    /// How long the stream waits for a replica that is down.
-    pub(super) failover: Option<Duration>,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Watch {
+    #[command(flatten)]
+    prefix: Prefix,
+    /// watch only this key, instead of a PREFIX
+    #[arg(long, value_name = "key", group = SINGLE_VALUED, conflicts_with = "Prefix", value_parser = key())]
+    key: Option<Bytes>,
+    /// whether to print the current keys first
+    #[arg(long, value_name = "yes|no", default_value = "yes", action = clap::ArgAction::Set, value_parser = yes_or_no)]
+    state: bool,
+    /// resume from the last "next" token that an earlier run printed
+    #[arg(long, value_name = "token", group = SINGLE_VALUED, value_parser = bytes())]
+    after: Option<Bytes>,
+    /// how long to wait for a replica that is down, before starting over with another
+    #[arg(long, value_name = "duration", value_parser = failover)]
+    failover: Option<Duration>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Watch {
+    const HELP: Help = Help {
+        usage: &[("kvstore watch [flags] [PREFIX]", "")],
+        about: "Prints the current keys between {\"state\":\"begin\"} and {\"state\":\"end\"}, then every change, one \
+                line of JSON each. If the stream breaks, it reconnects until a node answers, and then resumes or \
+                prints the current keys again.",
+        shared_flags: &[
+            timeout("5s", "how long to wait for an overdue line before reconnecting"),
+            quiet("print no warnings, errors or hints"),
+        ],
+        notes: &[TOKEN_NOTE, "Exit codes: 0 the output was closed, 2 usage, 3 refused, or no answer at the start"],
+        wrong_operands: "watch takes one PREFIX, or -key",
+        hint: DASH_HINT,
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let Connection { r, w, consistency, .. } = &self.connection;
+        if r.is_some() || w.is_some() || consistency.is_some() {
+            let error = "watch follows one replica of each key: it takes neither -r nor -w, and no -consistency";
+            return Err(usage_error(error));
+        }
+        let mut nodes = self.connection.client()?;
+        self.connection.hint_at_wildcard(self.key.as_deref().unwrap_or(self.prefix.bytes()));
+        watch(self, &mut nodes)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn explain(error: ArgError) -> StartError {
+        explain_prefix_switch::<Self>(error, "the prefix follows its flag: kvstore watch -prefix PREFIX")
+    }
+}
+
+fn yes_or_no(text: &str) -> Result<bool, &'static str> {
+    match text {
+        "yes" | "true" => Ok(true),
+        "no" | "false" => Ok(false),
+        _ => Err("yes or no"),
+    }
+}
+
+fn failover(text: &str) -> Result<Duration, &'static str> {
+    parse_failover(text.as_bytes()).ok_or("a duration up to 24h, such as 5m")
 }
 
 /// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
-pub(super) fn watch(mut watch: Watch, nodes: &mut Client, quiet: bool) -> Result<(), StartError> {
+fn watch(mut watch: Watch, nodes: &mut Client) -> Result<(), StartError> {
+    let quiet = watch.connection.quiet;
     let clock = Clock::start();
     let mut lines = nodes.open_stream(watch.target())?;
     loop {
@@ -52,9 +111,12 @@ pub(super) fn watch(mut watch: Watch, nodes: &mut Client, quiet: bool) -> Result
 impl Watch {
     fn target(&self) -> String {
         let mut target = "/watch".to_owned();
-        put_parameter(&mut target, if self.exact { "key" } else { "prefix" }, &self.prefix);
-        put_parameter(&mut target, "state", if self.with_state { b"yes" } else { b"no" });
-        put_parameter(&mut target, "after", &self.after);
+        match &self.key {
+            Some(key) => put_parameter(&mut target, "key", key),
+            None => put_parameter(&mut target, "prefix", self.prefix.bytes()),
+        }
+        put_parameter(&mut target, "state", if self.state { b"yes" } else { b"no" });
+        put_parameter(&mut target, "after", self.after.as_deref().unwrap_or_default());
         if let Some(failover) = self.failover {
             put_parameter(&mut target, "failover", format!("{}ms", failover.as_millis()).as_bytes());
         }
@@ -73,7 +135,7 @@ impl Watch {
                     return (shown, Some(message.to_owned()));
                 }
                 if let Some(next) = json["next"].as_str() {
-                    self.after = next.into();
+                    self.after = Some(next.into());
                 }
             }
             if is_shown(line) {

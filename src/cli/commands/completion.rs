@@ -1,16 +1,15 @@
 //! `kvstore completion SHELL`: prints a script that completes commands, subcommands and flags.
 //!
 //! The scripts contain no command or flag names, so an installed script stays correct after an upgrade. At each
-//! completion they run `kvstore completion -candidates WORD..`, which prints the names from the commands' flag tables.
+//! completion they run `kvstore completion -candidates WORD..`, which prints the names from the commands' own flags.
 
-use std::io::Write;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use super::{dev, status, verify};
-use crate::cli::args::flag::Syntax;
+use crate::cli::args::help_text::listed_flags;
 use crate::cli::args::overview::TOPICS;
-use crate::cli::args::subcommand::COMMANDS;
-use crate::cli::{StartError, args, backups, bench, client, help_if_requested, offline, write_output};
+use crate::cli::args::{ArgError, Command, Help, node_flags, usage_error};
+use crate::cli::{COMMANDS, StartError, find_command, write_output};
 
 const BASH: &str = r#"_kvstore() {
     local program=${1/#\~/$HOME} word=${COMP_WORDS[COMP_CWORD]} names
@@ -38,33 +37,14 @@ complete -c kvstore -a '(__kvstore_names)'
 complete -c kvstore -n __fish_is_first_arg -f
 "#;
 
-/// Runs `kvstore completion` with the arguments that follow the subcommand.
-pub(in crate::cli) fn completion(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    let words: Vec<&str> = argv.iter().map(String::as_str).collect();
-    // The words of a line that is being completed may include `-help`, so this case comes first.
-    if let ["-candidates", before @ .., word] = &words[..] {
-        let names = candidates(before, word).into_iter();
-        write_output(out, &names.map(|name| name + "\n").collect::<String>())?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let script = match words[..] {
-        ["bash"] => BASH,
-        ["zsh"] => ZSH,
-        ["fish"] => FISH,
-        _ => {
-            return Err(StartError::usage("completion needs bash, zsh or fish", "kvstore completion -help"));
-        }
-    };
-    write_output(out, script)?;
-    Ok(ExitCode::SUCCESS)
+#[derive(clap::Args)]
+pub(in crate::cli) struct Completion {
+    shell: String,
 }
 
-fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore completion bash|zsh|fish", "")],
+impl Command for Completion {
+    const HELP: Help = Help {
+        usage: &[("kvstore completion bash|zsh|fish", "")],
         about: "Prints a script that completes commands, subcommands and flags. To use it, add to",
         operand_help: &[
             ("~/.bashrc", "source <(kvstore completion bash)"),
@@ -72,55 +52,63 @@ fn syntax() -> Syntax {
             ("~/.config/fish/config.fish", "kvstore completion fish | source"),
         ],
         subcommands: &["bash", "zsh", "fish"],
-        ..Syntax::default()
+        wrong_operands: "completion needs bash, zsh or fish",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let script = match &*self.shell {
+            "bash" => BASH,
+            "zsh" => ZSH,
+            "fish" => FISH,
+            _ => return Err(usage_error(Self::HELP.wrong_operands)),
+        };
+        write_output(&mut std::io::stdout(), script)?;
+        Ok(ExitCode::SUCCESS)
     }
+
+    fn explain(_: ArgError) -> StartError {
+        usage_error(Self::HELP.wrong_operands)
+    }
+}
+
+/// Returns the candidates, one in each line, if `argv` is the request of a script. Its words are those of a line that
+/// is being typed, so they are not read as flags.
+pub(in crate::cli) fn requested_candidates(argv: &[OsString]) -> Option<String> {
+    let [command, flag, before @ .., word] = argv else { return None };
+    let is_requested = command == "completion" && flag == "-candidates";
+    is_requested.then(|| candidates(before, &word.to_string_lossy()).into_iter().map(|name| name + "\n").collect())
 }
 
 /// Returns the names that may stand in place of `word`. `before` has the words between the program's name and `word`.
 /// The shell selects those names that match what has been typed.
-fn candidates(before: &[&str], word: &str) -> Vec<String> {
+fn candidates(before: &[OsString], word: &str) -> Vec<String> {
     let is_flag = word.starts_with('-');
-    if !is_flag && matches!(before, [] | ["help", ..]) {
+    let is_typed = |name: &str| before.iter().any(|word| word == name);
+    if !is_flag && before.first().is_none_or(|first| first == "help") {
         let mut names: Vec<String> = COMMANDS.iter().map(|command| command.name.to_owned()).collect();
-        if before == ["help"] {
+        if before.len() == 1 {
             names.extend(TOPICS.map(|topic| topic.name.to_owned()));
         }
         return names;
     }
-    // What follows `--` is a key, a value or the command of `lock`.
-    let Some(syntax) = syntax_of(before).filter(|_| !before.contains(&"--")) else {
-        return Vec::new();
+    let (flags, subcommands) = match find_command(before) {
+        // What follows `--` is a key, a value or the command of `lock`.
+        _ if is_typed("--") => return Vec::new(),
+        Some((command, _)) => ((command.flags)(), command.help.subcommands),
+        None if before.first().is_none_or(|first| first.as_encoded_bytes().starts_with(b"-")) => {
+            (node_flags(), &[][..])
+        }
+        None => return Vec::new(),
     };
     if is_flag {
         let dashes = if word.starts_with("--") { "--" } else { "-" };
-        return syntax.listed_flags().map(|flag| format!("{dashes}{}", flag.name)).collect();
+        return listed_flags(&flags).filter_map(|flag| Some(format!("{dashes}{}", flag.get_long()?))).collect();
     }
-    let names = syntax.subcommands.iter();
-    if names.clone().any(|name| before.contains(name)) {
-        Vec::new()
-    } else {
-        names.map(|name| (*name).to_owned()).collect()
+    if subcommands.iter().any(|name| is_typed(name)) {
+        return Vec::new();
     }
-}
-
-/// Returns the syntax of the command that `words` begin with, or `None` if there is no such command.
-pub(in crate::cli) fn syntax_of(words: &[&str]) -> Option<Syntax> {
-    Some(match words {
-        [] | ["help" | "version", ..] => args::node_syntax(),
-        [first, ..] if first.starts_with('-') => args::node_syntax(),
-        ["bench", "compare", ..] => bench::compare::syntax(),
-        ["bench", ..] => bench::flags::syntax(),
-        ["check", ..] => offline::check::syntax(),
-        ["completion", ..] => syntax(),
-        ["dev", ..] => dev::syntax(),
-        ["reshard", ..] => offline::reshard::syntax(),
-        ["restore", ..] => backups::restore::syntax(),
-        ["salvage", ..] => offline::salvage::syntax(),
-        ["sim", ..] => args::sim_syntax(),
-        ["status", ..] => status::syntax(),
-        ["verify", ..] => verify::syntax(),
-        [name, ..] => client::syntax::syntax(client::Command::from_name(name.as_ref())?),
-    })
+    subcommands.iter().map(|name| (*name).to_owned()).collect()
 }
 
 #[cfg(test)]
@@ -130,8 +118,9 @@ mod tests {
 
     #[test]
     fn every_command_has_its_golden_help() {
-        for name in COMMANDS.iter().map(|command| command.name) {
-            let help = syntax_of(&[name]).expect(name).help();
+        for command in COMMANDS {
+            let name = command.name;
+            let help = command.help.text(&(command.flags)());
             assert!(help.lines().all(|line| line.len() <= 120), "{help}");
             // These texts change with every new setting or workload. Tests beside their tables check them.
             if !["help", "version", "bench"].contains(&name) {
@@ -143,22 +132,20 @@ mod tests {
     #[test]
     fn every_command_takes_its_nodes_as_url_and_its_prefix_as_prefix() {
         let asks_no_node = ["check", "completion", "dev", "help", "reshard", "restore", "salvage", "sim", "version"];
-        for name in COMMANDS.iter().map(|command| command.name).filter(|name| !asks_no_node.contains(name)) {
-            let syntax = syntax_of(&[name]).expect(name);
-            let lists = |name| syntax.listed_flags().any(|flag| flag.name == name);
+        for command in COMMANDS.iter().filter(|command| !asks_no_node.contains(&command.name)) {
+            let name = command.name;
+            let flags = (command.flags)();
+            let lists = |name| listed_flags(&flags).any(|flag| flag.get_long() == Some(name));
             assert!(lists("url"), "{name}");
-            assert!(lists("prefix") || !syntax.usage.iter().any(|(line, _)| line.contains("PREFIX")), "{name}");
+            assert!(lists("prefix") || !command.help.usage.iter().any(|(line, _)| line.contains("PREFIX")), "{name}");
         }
     }
 
     #[test]
     fn only_names_that_fit_the_line_are_offered() {
         let offered = |line: &str| {
-            let words = ["-candidates"].into_iter().chain(line.split(' '));
-            let argv: Vec<String> = words.map(str::to_owned).collect();
-            let mut out = Vec::new();
-            assert_eq!(completion(&argv, &mut out).expect("candidates"), ExitCode::SUCCESS);
-            String::from_utf8(out).expect("text").replace('\n', " ")
+            let argv: Vec<OsString> = format!("completion -candidates {line}").split(' ').map(OsString::from).collect();
+            requested_candidates(&argv).expect("candidates").replace('\n', " ")
         };
         for (line, want) in [
             ("cluster -q ", "status list add remove replace set cancel "),

@@ -16,8 +16,8 @@ use std::io::Write;
 use std::ops::Range;
 use std::process::{ExitCode, Output};
 
-use crate::cli::args::SimArgs;
-use crate::cli::print_to;
+use crate::cli::args::{ArgError, Command, Help, usage_error};
+use crate::cli::{StartError, print_to};
 use crate::rt::jobs::{jobs_at_once, run_parallel};
 use crate::rt::threaded::process::run_own_program;
 use crate::sim;
@@ -30,22 +30,66 @@ const SEEDS_PER_LINE: u64 = 500;
 const SEEDS_FOR_CEILINGS_MIN: u64 = 300;
 /// How far an excuse may exceed its ceiling by chance.
 const EXCUSE_MARGIN: u64 = 30;
+/// The maximum number of threads. No host benefits from more.
+const JOBS_MAX: u64 = 1024;
 
 thread_local! {
     /// The seed that this thread is running.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Runs the requested seeds.
-pub(crate) fn simulate(request: SimArgs, out: &mut dyn Write) -> ExitCode {
-    install_seed_panic_hook();
-    match request {
-        SimArgs::Seed(seed) => replay(seed, out),
-        SimArgs::Seeds { seeds, jobs, keeps_going } => {
-            let run = if keeps_going { run_in_child } else { run_here };
-            replay_all(seeds, jobs.unwrap_or_else(jobs_at_once), keeps_going, run, out)
+#[derive(clap::Args)]
+pub(in crate::cli) struct Sim {
+    /// run this seed, and print its plan and totals
+    #[arg(long, value_name = "number", value_parser = number)]
+    seed: Option<u64>,
+    /// run these seeds, excluding the end; stop at the first violation
+    #[arg(long, value_name = "first..end", value_parser = range)]
+    seeds: Option<Range<u64>>,
+    /// with -seeds: number of threads [one per CPU]
+    #[arg(long, value_name = "number", value_parser = number)]
+    jobs: Option<u64>,
+    /// with -seeds: run all seeds, and list every violation and panic
+    #[arg(long)]
+    keep_going: bool,
+}
+
+impl Command for Sim {
+    const HELP: Help = Help {
+        usage: &[("kvstore sim -seed 72", ""), ("kvstore sim -seeds 0..3000 [-jobs 2] [-keep-going]", "")],
+        about: "Runs simulated clusters with injected faults, and checks the guarantees. It uses no real disk or \
+                network. The same program and seed always give the same run.",
+        notes: &["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage"],
+        hint: "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let out = &mut std::io::stdout();
+        install_seed_panic_hook();
+        match (self.seed, self.seeds) {
+            (Some(seed), None) => Ok(replay(seed, out)),
+            (None, Some(seeds)) => {
+                let jobs = self.jobs.map_or_else(jobs_at_once, |jobs| jobs.clamp(1, JOBS_MAX) as usize);
+                let run = if self.keep_going { run_in_child } else { run_here };
+                Ok(replay_all(seeds, jobs, self.keep_going, run, out))
+            }
+            _ => Err(usage_error("sim needs a -seed or -seeds")),
         }
     }
+
+    fn explain(error: ArgError) -> StartError {
+        error.with_usage_as_hint()
+    }
+}
+
+fn number(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "a number")
+}
+
+fn range(text: &str) -> Result<Range<u64>, &'static str> {
+    let range = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    range.filter(|range: &Range<u64>| !range.is_empty()).ok_or("a range")
 }
 
 /// Runs one seed and prints the result.

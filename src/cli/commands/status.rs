@@ -9,7 +9,7 @@ mod cpu;
 mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,12 +18,11 @@ use serde_json::{Value, json};
 use self::cpu::CpuShortage;
 use crate::base::time::show_time;
 use crate::base::units::{parse_duration, show_bytes, show_duration, show_size};
-use crate::cli::args::flag::{Syntax, flag, switch};
-use crate::cli::args::url;
+use crate::cli::args::{Command, Help, url, usage_error};
 use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
-use crate::cli::{StartError, help_if_requested, print_to, text_table};
+use crate::cli::{StartError, print_to, text_table};
 use crate::data_dir::backup::folder::BackupInfo;
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
@@ -45,15 +44,86 @@ const HEADINGS: [&str; 12] =
 /// both ends.
 const NARROW_COLUMNS: usize = 10;
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct StatusOptions {
-    quiet: bool,
-    json: bool,
-    ready: bool,
+#[derive(Default, clap::Args)]
+pub(in crate::cli) struct Status {
+    operands: Vec<String>,
+    /// nodes to ask, separated by commas
+    #[arg(long = "url", value_name = "urls")]
+    urls: Vec<String>,
+    /// also show memory and the load of the busiest core, as on a terminal
+    #[arg(long, default_value = if std::io::stdout().is_terminal() { "true" } else { "false" })]
     wide: bool,
-    /// How long to wait until all nodes are healthy, warm and without hints.
+    /// print the nodes' full responses as JSON
+    #[arg(long)]
+    json: bool,
+    /// check only that these nodes serve requests, and ignore the state of their peers
+    #[arg(long)]
+    ready: bool,
+    /// wait up to this long until all nodes are healthy, warm and without hints
+    #[arg(long, value_name = "duration", value_parser = wait_limit)]
     wait: Option<Duration>,
-    authorities: Vec<String>,
+    /// print nothing; report only through the exit code
+    #[arg(long = "q")]
+    quiet: bool,
+}
+
+impl Command for Status {
+    const HELP: Help = Help {
+        usage: &[("kvstore status [flags] [URL..]", "")],
+        about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured \
+                here.",
+        notes: &[
+            "With -ready, KVSTORE_URL is ignored, so that a health check asks its own node.",
+            "With -wait, a node counts as healthy only once its cache is warm and, without -ready, it has no hints.",
+            "Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage",
+        ],
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let out = &mut std::io::stdout();
+        let authorities = self.authorities()?;
+        tls::install_trust(&authorities)?;
+        let authorization = tokens::client_authorization()?;
+        let clock = Clock::start();
+        let deadline = clock.now() + self.wait.unwrap_or_default();
+        let (reports, states) = loop {
+            let reports: Vec<NodeReport> =
+                authorities.iter().map(|node| query_node(node, authorization.as_deref(), self.ready)).collect();
+            let states: Vec<Health> = reports.iter().map(|node| node.classify_for(&self)).collect();
+            if states.iter().all(|state| *state == Health::Healthy) || clock.now() >= deadline {
+                break (reports, states);
+            }
+            sleep(WAIT_INTERVAL.min(deadline - clock.now()));
+        };
+        match (self.quiet, self.json) {
+            (true, _) => {}
+            (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
+            (false, false) => print_to(out, &format_table(&reports, self.wide)),
+        }
+        Ok(exit_code(&states))
+    }
+}
+
+impl Status {
+    /// Returns the `host:port` of each node to ask.
+    fn authorities(&self) -> Result<Vec<String>, StartError> {
+        self.operands.iter().try_for_each(|operand| url::check_address_list(operand))?;
+        let mut named = Vec::new();
+        for list in self.urls.iter().chain(&self.operands) {
+            named.extend(url::parse_node_list(list)?);
+        }
+        match named[..] {
+            // A health check must report on its own node, even if that shares its environment with clients.
+            [] if self.ready => Ok(vec![local_node::address(&local_node::settings()?)]),
+            [] => local_node::default_nodes(),
+            _ => Ok(named),
+        }
+    }
+}
+
+fn wait_limit(text: &str) -> Result<Duration, StartError> {
+    parse_duration(text).ok_or_else(|| usage_error(format!("-wait: {text:?} is not a duration, such as 10m")))
 }
 
 /// The response bodies of one node. A body is null if the request failed.
@@ -83,39 +153,6 @@ enum Health {
     Unreachable,
 }
 
-/// Runs `kvstore status` with the arguments that follow the subcommand.
-pub(crate) fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let options = parse(argv)?;
-    let authorities = match &options.authorities[..] {
-        // A health check must report on its own node, even if that shares its environment with clients.
-        [] if options.ready => vec![local_node::address(&local_node::settings()?)],
-        [] => local_node::default_nodes()?,
-        named => named.to_vec(),
-    };
-    tls::install_trust(&authorities)?;
-    let authorization = tokens::client_authorization()?;
-    let clock = Clock::start();
-    let deadline = clock.now() + options.wait.unwrap_or_default();
-    let (reports, states) = loop {
-        let reports: Vec<NodeReport> =
-            authorities.iter().map(|node| query_node(node, authorization.as_deref(), options.ready)).collect();
-        let states: Vec<Health> = reports.iter().map(|node| node.classify_for(&options)).collect();
-        if states.iter().all(|state| *state == Health::Healthy) || clock.now() >= deadline {
-            break (reports, states);
-        }
-        sleep(WAIT_INTERVAL.min(deadline - clock.now()));
-    };
-    match (options.quiet, options.json) {
-        (true, _) => {}
-        (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
-        (false, false) => print_to(out, &format_table(&reports, options.wide)),
-    }
-    Ok(exit_code(&states))
-}
-
 fn exit_code(states: &[Health]) -> ExitCode {
     let all = |expected: Health| states.iter().all(|state| *state == expected);
     match (all(Health::Healthy), all(Health::Unreachable)) {
@@ -123,49 +160,6 @@ fn exit_code(states: &[Health]) -> ExitCode {
         (false, true) => ExitCode::from(EXIT_UNREACHABLE),
         (false, false) => ExitCode::FAILURE,
     }
-}
-
-/// The command line of `kvstore status`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore status [flags] [URL..]", "")],
-        about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured here.",
-        flags: vec![
-            flag("url", "urls", "", "nodes to ask, separated by commas").repeatable(),
-            switch("wide", "also show memory and the load of the busiest core, as on a terminal"),
-            switch("json", "print the nodes' full responses as JSON"),
-            switch("ready", "check only that these nodes serve requests, and ignore the state of their peers"),
-            flag("wait", "duration", "", "wait up to this long until all nodes are healthy, warm and without hints"),
-            switch("q", "print nothing; report only through the exit code"),
-        ],
-        notes: vec![
-            "With -ready, KVSTORE_URL is ignored, so that a health check asks its own node.",
-            "With -wait, a node counts as healthy only once its cache is warm and, without -ready, it has no hints.",
-            "Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage",
-        ],
-        ..Syntax::default()
-    }
-}
-
-fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
-    let hint = "kvstore status -help";
-    let line = syntax().parse(argv, hint)?;
-    line.text_operands().into_iter().try_for_each(url::check_address_list)?;
-    let mut authorities = Vec::new();
-    for list in line.texts("url").into_iter().chain(line.text_operands()) {
-        authorities.extend(url::parse_node_list(list)?);
-    }
-    let not_a_duration = |text| line.usage_error(format!("-wait: {text:?} is not a duration, such as 10m"));
-    let wait = line.text("wait").map(|text| parse_duration(text).ok_or_else(|| not_a_duration(text))).transpose()?;
-    let wide = if line.text("wide").is_some() { line.is_on("wide")? } else { std::io::stdout().is_terminal() };
-    Ok(StatusOptions {
-        wait,
-        wide,
-        quiet: line.is_on("q")?,
-        json: line.is_on("json")?,
-        ready: line.is_on("ready")?,
-        authorities,
-    })
 }
 
 /// Requests `/health`, `/ready` and `/metrics` from one node. Unless only its readiness counts, a member that
@@ -260,7 +254,7 @@ impl NodeReport {
     }
 
     /// Like [`NodeReport::classify`], but with `-wait` a healthy node must also be warm and without hints.
-    fn classify_for(&self, options: &StatusOptions) -> Health {
+    fn classify_for(&self, options: &Status) -> Health {
         let has_hints = !options.ready && self.count("hint_bytes") > Some(0);
         let is_catching_up = has_hints || self.count("cache_warming_bytes") > Some(0);
         match self.classify(options.ready) {
@@ -576,14 +570,13 @@ mod tests {
 
     #[test]
     fn only_waiting_counts_hints_and_a_cold_cache() {
-        let waiting = parse(&["-wait".to_owned(), "1m".to_owned()]).unwrap();
+        let waiting = Status { wait: Some(Duration::from_mins(1)), ..Status::default() };
         assert_eq!(report_with(json!({"dirty_slices": 0})).classify_for(&waiting), Health::Healthy);
         for name in ["hint_bytes", "cache_warming_bytes"] {
             let report = report_with(json!({"dirty_slices": 0, name: 1}));
             assert_eq!(report.classify_for(&waiting), Health::Degraded);
-            assert_eq!(report.classify_for(&StatusOptions::default()), Health::Healthy);
+            assert_eq!(report.classify_for(&Status::default()), Health::Healthy);
         }
-        assert!(parse(&["-wait".to_owned(), "kv1:8081".to_owned()]).unwrap_err().error.contains("not a duration"));
     }
 
     #[test]

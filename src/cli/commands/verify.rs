@@ -25,12 +25,12 @@ use crate::checker::history::Anomaly;
 use crate::checker::live;
 use crate::checker::live::observations::Observations;
 use crate::checker::live::{Convergence, Node, Plan, Workloads, Zones, is_checkable, summary};
-use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::{check_address_list, parse_node_list};
+use crate::cli::args::{ArgError, Command, Help, usage_error};
 use crate::cli::config::parse::consistency;
 use crate::cli::config::{tls, tokens};
 use crate::cli::server::log::escape;
-use crate::cli::{StartError, help_if_requested, print_to};
+use crate::cli::{StartError, print_to};
 use crate::remote::{once, resolve};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
@@ -43,28 +43,96 @@ const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends the run at once\nhint: the keys of the run were not deleted\n";
 
 /// The maximum number of clients. Each is a thread with its own connection.
-const CLIENTS_MAX: u64 = 256;
+const CLIENTS_MAX: u16 = 256;
 /// The maximum number of keys in use at a time.
-const KEYS_MAX: u64 = 10_000;
-const NODES_MAX: u64 = 64;
+const KEYS_MAX: u16 = 10_000;
+const NODES_MAX: u16 = 64;
 
 /// The exit code of an inconclusive run.
 const EXIT_INCONCLUSIVE: u8 = 3;
 
-#[derive(Debug, PartialEq, Eq)]
-struct VerifyOptions {
+#[derive(clap::Args)]
+pub(in crate::cli) struct Verify {
+    operands: Vec<String>,
+    /// the same as URL..
+    #[arg(long = "url", value_name = "url,..")]
+    urls: Vec<String>,
+    /// how long the clients send requests; also -z
+    #[arg(long, alias = "z", value_name = "duration", default_value = "60s", value_parser = length)]
     duration: Duration,
+    /// how long to wait afterwards for the replicas to converge
+    #[arg(long, value_name = "duration", default_value = "60s", value_parser = length)]
     settle: Duration,
+    /// number of clients
+    #[arg(long = "c", value_name = "number", default_value = "8", value_parser = up_to(CLIENTS_MAX))]
     clients: u16,
+    /// number of keys in use at a time
+    #[arg(long, value_name = "number", default_value = "24", value_parser = up_to(KEYS_MAX))]
     keys: u16,
+    /// number of replicas that must store a write [a majority]
+    #[arg(long = "w", value_name = "number", value_parser = up_to(NODES_MAX))]
     write_quorum: Option<u16>,
+    /// number of replicas that must answer a read [a majority]
+    #[arg(long = "r", value_name = "number", value_parser = up_to(NODES_MAX))]
     read_quorum: Option<u16>,
-    /// The level of the plain requests, which is given instead of W and R.
-    level: ConsistencyLevel,
+    /// instead of -w and -r: one, quorum, all, or local_quorum to check each zone's guarantee
+    #[arg(long = "consistency", value_name = "level", value_parser = consistency)]
+    level: Option<ConsistencyLevel>,
+    #[arg(long, value_name = "number", value_parser = |text: &str| text.parse::<u64>().map_err(|_| "a number"))]
+    #[arg(help = "seed of the random numbers [random]")]
     seed: Option<u64>,
-    /// The additional workloads, which are off by default.
-    workloads: Workloads,
-    authorities: Vec<String>,
+    /// also check compare-and-set
+    #[arg(long)]
+    conditions: bool,
+    /// also check transfers between accounts
+    #[arg(long)]
+    transactions: bool,
+}
+
+impl Command for Verify {
+    const HELP: Help = Help {
+        usage: &[("kvstore verify [flags] URL..", "")],
+        about: "Checks the consistency guarantees of a running cluster. Concurrent clients write and read keys with a \
+                unique prefix, then the responses are checked, the replicas are compared and the keys are deleted. \
+                Name all nodes. They may be stopped or restarted during the run.",
+        notes: &["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive"],
+        hint: USAGE,
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        if self.level.is_some() && self.write_quorum.or(self.read_quorum).is_some() {
+            return Err(usage_error("-consistency cannot be combined with -w or -r"));
+        }
+        verify(&self, &self.authorities()?, &mut std::io::stdout())
+    }
+
+    fn explain(error: ArgError) -> StartError {
+        error.with_usage_as_hint()
+    }
+}
+
+impl Verify {
+    /// Returns the `host:port` of each node.
+    fn authorities(&self) -> Result<Vec<String>, StartError> {
+        self.operands.iter().try_for_each(|operand| check_address_list(operand))?;
+        let mut authorities = Vec::new();
+        for list in self.operands.iter().chain(&self.urls) {
+            authorities.extend(parse_node_list(list).map_err(|bad| usage_error(bad.error))?);
+        }
+        if authorities.is_empty() {
+            return Err(usage_error("verify needs the URL of a node, preferably of all nodes"));
+        }
+        Ok(authorities)
+    }
+}
+
+fn length(text: &str) -> Result<Duration, &'static str> {
+    parse_seconds(text).filter(|time| !time.is_zero()).ok_or("a duration such as 60s")
+}
+
+fn up_to(max: u16) -> impl Fn(&str) -> Result<u16, String> + Clone {
+    move |text| text.parse().ok().filter(|number| (1..=max).contains(number)).ok_or(format!("a number from 1 to {max}"))
 }
 
 /// The membership of the cluster at the end of a run.
@@ -75,26 +143,22 @@ struct Members {
     zones: Option<Zones>,
 }
 
-/// Runs `kvstore verify` with the arguments that follow the subcommand.
-pub(crate) fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let options = parse(argv)?;
+fn verify(options: &Verify, authorities: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     let authorization = tokens::client_authorization()?;
-    tls::install_trust(&options.authorities)?;
+    tls::install_trust(authorities)?;
     let clock = Clock::start();
-    let nodes = resolve_nodes(&options)?;
+    let nodes = resolve_nodes(authorities)?;
     let (first_count, replication_factor) = cluster_size(&nodes, authorization.as_deref(), clock)?;
-    let plan = plan(&options, authorization, replication_factor)?;
+    let plan = plan(options, authorization, replication_factor)?;
     check_one_cluster(&plan, &nodes, clock)?;
-    let is_local = options.level == ConsistencyLevel::LocalQuorum;
+    let is_local = options.level == Some(ConsistencyLevel::LocalQuorum);
     let zones = is_local.then(|| find_zones(&plan, &nodes, out)).transpose()?;
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
     print_plan(&plan, &nodes, zones.as_ref(), out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
-    let workloads = options.workloads;
+    let Verify { conditions, transactions, .. } = *options;
+    let workloads = Workloads { conditions, counters: conditions, transactions };
     let mut observations = live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
     let settled = live::await_convergence(&plan, &nodes, clock, &stop, options.settle, &mut observations);
     let settled = settled.map_err(local_error)?;
@@ -187,101 +251,12 @@ fn local_error(error: std::io::Error) -> StartError {
     }
 }
 
-/// The command line of `kvstore verify`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore verify [flags] URL..", "")],
-        about: "Checks the consistency guarantees of a running cluster. Concurrent clients write and read keys with a \
-                unique prefix, then the responses are checked, the replicas are compared and the keys are deleted. Name \
-                all nodes. They may be stopped or restarted during the run.",
-        flags: vec![
-            flag("url", "url,..", "", "the same as URL..").repeatable(),
-            // `-z` is the name of this flag in `kvstore bench`.
-            flag("duration", "duration", "60s", "how long the clients send requests; also -z").or("z"),
-            flag("settle", "duration", "60s", "how long to wait afterwards for the replicas to converge"),
-            flag("c", "number", "8", "number of clients"),
-            flag("keys", "number", "24", "number of keys in use at a time"),
-            flag("w", "number", "", "number of replicas that must store a write [a majority]"),
-            flag("r", "number", "", "number of replicas that must answer a read [a majority]"),
-            flag(
-                "consistency",
-                "level",
-                "",
-                "instead of -w and -r: one, quorum, all, or local_quorum to check each zone's guarantee",
-            ),
-            flag("seed", "number", "", "seed of the random numbers [random]"),
-            switch("conditions", "also check compare-and-set"),
-            switch("transactions", "also check transfers between accounts"),
-        ],
-        notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive"],
-        ..Syntax::default()
-    }
-}
-
-fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
-    let line = syntax().parse(argv, USAGE)?;
-    let refused = |error: String| line.usage_error(error);
-    let given = |name: &str| line.text(name);
-    let time = |name: &str| {
-        let text = given(name).unwrap_or_default();
-        parse_seconds(text)
-            .filter(|time| !time.is_zero())
-            .ok_or_else(|| refused(format!("-{name} {text:?} is not a duration such as 60s")))
-    };
-    let number = |name: &str, max: u64| match given(name) {
-        None => Ok(None),
-        Some(text) => match text.parse::<u64>() {
-            Ok(number) if (1..=max).contains(&number) => Ok(u16::try_from(number).ok()),
-            _ => Err(refused(format!("-{name} {text:?} is not a number from 1 to {max}"))),
-        },
-    };
-    let seed = match given("seed") {
-        None => None,
-        Some(text) => match text.parse() {
-            Ok(seed) => Some(seed),
-            Err(_) => return Err(refused(format!("-seed {text:?} is not a number"))),
-        },
-    };
-    let level = level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
-    let conditions = line.is_on("conditions")?;
-    line.text_operands().into_iter().try_for_each(check_address_list)?;
-    let mut authorities = Vec::new();
-    for list in line.text_operands().into_iter().chain(line.texts("url")) {
-        authorities.extend(parse_node_list(list).map_err(|bad| refused(bad.error))?);
-    }
-    let options = VerifyOptions {
-        duration: time("duration")?,
-        settle: time("settle")?,
-        clients: number("c", CLIENTS_MAX)?.expect("the flag has a default"),
-        keys: number("keys", KEYS_MAX)?.expect("the flag has a default"),
-        write_quorum: number("w", NODES_MAX)?,
-        read_quorum: number("r", NODES_MAX)?,
-        level,
-        seed,
-        workloads: Workloads { conditions, counters: conditions, transactions: line.is_on("transactions")? },
-        authorities,
-    };
-    if options.authorities.is_empty() {
-        return Err(refused("verify needs the URL of a node, preferably of all nodes".to_owned()));
-    }
-    Ok(options)
-}
-
-/// Parses the value of `-consistency`. `has_quorum` says that `-w` or `-r` is given.
-fn level(text: Option<&str>, has_quorum: bool) -> Result<ConsistencyLevel, String> {
-    match text {
-        None => Ok(ConsistencyLevel::Default),
-        Some(_) if has_quorum => Err("-consistency cannot be combined with -w or -r".to_owned()),
-        Some(text) => consistency(text).map_err(|names| format!("-consistency {text:?} is not {names}")),
-    }
-}
-
 /// Resolves the nodes. At least one must accept connections; the others may have been stopped on purpose.
-fn resolve_nodes(options: &VerifyOptions) -> Result<Vec<Node>, StartError> {
+fn resolve_nodes(authorities: &[String]) -> Result<Vec<Node>, StartError> {
     let mut nodes = Vec::new();
     let mut why = String::new();
     let mut answering = 0;
-    for host in &options.authorities {
+    for host in authorities {
         // A node without an address could never be queried, so its replicas would silently go unchecked.
         let found = resolve(host).map_err(|error| StartError {
             exit: EXIT_INCONCLUSIVE,
@@ -329,10 +304,11 @@ fn cluster_size(nodes: &[Node], authorization: Option<&str>, clock: Clock) -> Re
     })
 }
 
-fn plan(options: &VerifyOptions, authorization: Option<String>, replication_factor: u16) -> Result<Plan, StartError> {
+fn plan(options: &Verify, authorization: Option<String>, replication_factor: u16) -> Result<Plan, StartError> {
     // A run with `local_quorum` uses majorities to delete its keys.
     let majority = replication_factor / 2 + 1;
-    let (by_level, _) = options.level.quorums((majority, majority), replication_factor);
+    let (by_level, _) =
+        options.level.unwrap_or(ConsistencyLevel::Default).quorums((majority, majority), replication_factor);
     let quorum = |flag: &str, given: Option<u16>| match given {
         None => Ok(by_level),
         Some(given) if given <= replication_factor => Ok(given),

@@ -11,54 +11,74 @@ use serde_json::json;
 
 use super::damage_report;
 use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
-use crate::cli::args::flag::{Syntax, switch};
+use crate::cli::args::{Command, Help, usage_error};
 use crate::cli::backups::stream::{self, advise_unpacking, open};
 use crate::cli::client::ndjson::escape_separators;
 use crate::cli::config::paths::check_input_path;
 use crate::cli::server::identity::describe_origin;
 use crate::cli::server::log::escape;
-use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::cli::{StartError, backups, print_to};
 use crate::data_dir::backup::stream::read::{StreamError, StreamReader};
 use crate::data_dir::identity;
 use crate::rt::linux;
 use crate::store::offline;
 use crate::store::offline::{CheckStats, Damage};
 
-/// Runs `kvstore check` with the arguments that follow the subcommand.
-pub(crate) fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let (dir, json) = parse(argv)?;
-    linux::prepare_process();
-    let root = Path::new(&dir);
-    if stream::is_stream(root) {
-        return check_stream(root, json, out);
-    }
-    check_input_path(root)?;
-    let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
-    let set = backups::read_set(root).map_err(with_failure_exit)?;
-    match &set {
-        None => report.check(root, Path::new(""), out)?,
-        Some(set) => {
-            for member_backup in &set.members {
-                match member_backup.mismatch(root) {
-                    None => report.check(root, Path::new(&member_backup.folder), out)?,
-                    Some(why) => report.print_damage(&backups::lost_file(&member_backup.folder, why), out),
+#[derive(clap::Args)]
+pub(in crate::cli) struct Check {
+    dir: String,
+    /// print the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Command for Check {
+    const HELP: Help = Help {
+        usage: &[("kvstore check [-json] DIR", "")],
+        about: "Reads every file in DIR, and reports any damage. For a backup in one file, or - for standard input, \
+                it verifies the checksums.",
+        operand_help: &[("DIR", "a backup, or the data directory of a stopped node; nothing in it is changed")],
+        notes: &["Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable"],
+        wrong_operands: "check needs one data directory",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let Check { dir, json } = self;
+        if dir.is_empty() {
+            return Err(usage_error(Self::HELP.wrong_operands));
+        }
+        let out = &mut std::io::stdout();
+        linux::prepare_process();
+        let root = Path::new(&dir);
+        if stream::is_stream(root) {
+            return check_stream(root, json, out);
+        }
+        check_input_path(root)?;
+        let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
+        let set = backups::read_set(root).map_err(with_failure_exit)?;
+        match &set {
+            None => report.check(root, Path::new(""), out)?,
+            Some(set) => {
+                for member_backup in &set.members {
+                    match member_backup.mismatch(root) {
+                        None => report.check(root, Path::new(&member_backup.folder), out)?,
+                        Some(why) => report.print_damage(&backups::lost_file(&member_backup.folder, why), out),
+                    }
                 }
-            }
-            for damage in backups::nested_as_damage(root) {
-                if !set.members.iter().any(|member| damage.file == Path::new(&member.folder)) {
-                    report.print_damage(&damage, out);
+                for damage in backups::nested_as_damage(root) {
+                    if !set.members.iter().any(|member| damage.file == Path::new(&member.folder)) {
+                        report.print_damage(&damage, out);
+                    }
                 }
             }
         }
+        report.print_summary(&dir, if set.is_some() { "/MEMBER" } else { "" }, out);
+        Ok(match report.damages {
+            0 => ExitCode::SUCCESS,
+            _ => ExitCode::FAILURE,
+        })
     }
-    report.print_summary(&dir, if set.is_some() { "/MEMBER" } else { "" }, out);
-    Ok(match report.damages {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    })
 }
 
 /// Verifies the checksums of the backup in a file or on standard input.
@@ -83,27 +103,6 @@ fn check_stream(path: &Path, json: bool, out: &mut dyn Write) -> Result<ExitCode
     };
     print_to(out, &format!("{text}\n"));
     Ok(if verified.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// The command line of `kvstore check`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore check [-json] DIR", "")],
-        about: "Reads every file in DIR, and reports any damage. For a backup in one file, or - for standard input, it \
-                verifies the checksums.",
-        operand_help: &[("DIR", "a backup, or the data directory of a stopped node; nothing in it is changed")],
-        flags: vec![switch("json", "print the report as JSON")],
-        notes: vec!["Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable"],
-        ..Syntax::default()
-    }
-}
-
-fn parse(argv: &[String]) -> Result<(String, bool), StartError> {
-    let line = syntax().parse(argv, "kvstore check -help")?;
-    match line.text_operands()[..] {
-        [dir] if !dir.is_empty() => Ok((dir.to_owned(), line.is_on("json")?)),
-        _ => Err(line.usage_error("check needs one data directory")),
-    }
 }
 
 /// The report that is being printed, with its running totals.
@@ -200,23 +199,5 @@ impl Report {
             }
         };
         print_to(out, &text);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn exactly_one_directory_is_required() {
-        let parsed = |line: &str| {
-            let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            parse(&argv).map_err(|error| error.exit)
-        };
-        assert_eq!(parsed("data"), Ok(("data".to_owned(), false)));
-        assert_eq!(parsed("-json data"), Ok(("data".to_owned(), true)));
-        for line in ["", "a b", "-dir a", "-json"] {
-            assert_eq!(parsed(line), Err(2), "{line}");
-        }
     }
 }

@@ -12,15 +12,16 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::str::FromStr;
 
 use super::damage_report;
 use super::offline_dir::{Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
-use crate::cli::args::flag::{Syntax, flag};
+use crate::cli::args::{Command, Help, usage_error};
 use crate::cli::backups::io_failure;
 use crate::cli::server::log::{escape, format_time};
-use crate::cli::{StartError, help_if_requested, print_to};
+use crate::cli::{StartError, print_to};
 use crate::data_dir::hint_row::hint_format;
 use crate::data_dir::identity::{self, NodeIdentity};
 use crate::data_dir::incomplete::SALVAGE;
@@ -36,12 +37,47 @@ use crate::store::offline::{Damage, ShardFiles};
 /// The name of the file that lists the lost data.
 const LOST: &str = "LOST.txt";
 
-/// Runs `kvstore salvage` with the arguments that follow the subcommand.
-pub(crate) fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
+#[derive(clap::Args)]
+pub(in crate::cli) struct Salvage {
+    #[arg(value_parser = PathBuf::from_str)]
+    dir: PathBuf,
+    #[arg(value_parser = PathBuf::from_str)]
+    new: PathBuf,
+    /// the KEY_GROUP_SEPARATOR of DIR; needed only if both NODE and NODE.bak are lost
+    #[arg(long = "group-separator", value_name = "text", value_parser = separator)]
+    separator: Option<Partitioner>,
+}
+
+impl Command for Salvage {
+    const HELP: Help = Help {
+        usage: &[("kvstore salvage DIR OUT", "")],
+        about: "Copies the readable data of a damaged node. OUT/LOST.txt lists what is lost or uncertain.",
+        operand_help: &[
+            ("DIR", "the data directory of a stopped node; nothing in it is changed"),
+            ("OUT", "a new directory for the readable data; it needs as much space as DIR"),
+        ],
+        notes: &["Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed"],
+        wrong_operands: "salvage needs a data directory and a new one",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let Salvage { dir, new, separator } = self;
+        check_empty_target(&dir, &new, "kvstore salvage -help")?;
+        salvage(dir, new, separator, &mut std::io::stdout())
     }
-    let ([dir, new], separator) = parse(argv)?;
+}
+
+fn separator(text: &str) -> Result<Partitioner, StartError> {
+    text.parse().map_err(|allowed: String| usage_error(format!("-group-separator is not {allowed}")))
+}
+
+fn salvage(
+    dir: PathBuf,
+    new: PathBuf,
+    separator: Option<Partitioner>,
+    out: &mut dyn Write,
+) -> Result<ExitCode, StartError> {
     linux::prepare_process();
     let source = OfflineDir::open(&dir)?;
     let partitioner = partitioner_of(&source, separator)?;
@@ -180,43 +216,6 @@ fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
     blocking_fs::replace_small(path, bytes).map_err(io_failure(path))
-}
-
-/// The command line of `kvstore salvage`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore salvage DIR OUT", "")],
-        about: "Copies the readable data of a damaged node. OUT/LOST.txt lists what is lost or uncertain.",
-        operand_help: &[
-            ("DIR", "the data directory of a stopped node; nothing in it is changed"),
-            ("OUT", "a new directory for the readable data; it needs as much space as DIR"),
-        ],
-        flags: vec![flag(
-            "group-separator",
-            "text",
-            "",
-            "the KEY_GROUP_SEPARATOR of DIR; needed only if both NODE and NODE.bak are lost",
-        )],
-        notes: vec!["Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed"],
-        ..Syntax::default()
-    }
-}
-
-/// Parses the arguments DIR and OUT and the separator, and checks that OUT is new.
-fn parse(argv: &[String]) -> Result<([PathBuf; 2], Option<Partitioner>), StartError> {
-    let hint = "kvstore salvage -help";
-    let line = syntax().parse(argv, hint)?;
-    let [dir, new] = line.operands()[..] else {
-        let error = "salvage needs a data directory and a new one";
-        return Err(StartError::usage(error, hint));
-    };
-    let dir = PathBuf::from(dir);
-    let new = PathBuf::from(new);
-    check_empty_target(&dir, &new, hint)?;
-    let separator = line.text("group-separator").map(str::parse).transpose();
-    let separator =
-        separator.map_err(|allowed: String| line.usage_error(format!("-group-separator is not {allowed}")))?;
-    Ok(([dir, new], separator))
 }
 
 /// Prints one finding, and adds the data that it has lost to `losses`.

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 use std::path::{Path, PathBuf};
 
-use super::{HELP_HINT, RestoreOptions, Source, Target, check_target, find_member};
+use super::{HELP_HINT, Restore, Source, Target, check_target, find_member};
 use crate::cli::StartError;
 use crate::cli::backups::io_failure;
 use crate::cli::backups::stream::{advise_unpacking, name, open};
@@ -19,7 +19,7 @@ use crate::rt::tree;
 const DAMAGE_HINT: &str = "nothing was restored; tar -x unpacks what there is, for kvstore check and salvage";
 
 /// Marks DATA_DIR, and unpacks and verifies the backup. After a failure, DATA_DIR is as it was found.
-pub(super) fn prepare(options: &RestoreOptions) -> Result<(Source, Target, Option<MemberList>), StartError> {
+pub(super) fn prepare(options: &Restore) -> Result<(Source, Target, Option<MemberList>), StartError> {
     check_new_path(&options.data_dir, HELP_HINT)?;
     check_target(&options.data_dir)?;
     let input = &options.dir;

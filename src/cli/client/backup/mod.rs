@@ -9,14 +9,21 @@ mod leftovers;
 mod stream;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
-pub(super) use self::download::Target;
-use super::failure::explain;
+use self::download::Target;
+use super::failure::{explain, prepend_hint};
 use super::progress::megabytes;
+use super::shared_flags::{Connection, path};
 use super::{print, warn};
-use crate::cli::StartError;
+use crate::cli::args::url::check_address_list;
+use crate::cli::args::{Command, Help, SINGLE_VALUED, usage_error};
+use crate::cli::config::parse::integer;
 use crate::cli::server::log;
+use crate::cli::{StartError, backups};
+use crate::data_dir::backup::BackupName;
 use crate::data_dir::backup::folder::BackupInfo;
 use crate::http::Method;
 use crate::remote::Request;
@@ -27,21 +34,86 @@ use crate::rt::threaded::{Clock, threads};
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(5);
 const BUSY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The action of `kvstore backup`. Backup names are validated, and need no URL encoding.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Backup {
-    Make(String),
-    Remove(String),
-    List,
-    Download { target: Target, allow_down: bool },
+#[derive(clap::Args)]
+pub(in crate::cli) struct Backup {
+    /// The NAME, if the action needs one, and the nodes.
+    operands: Vec<String>,
+    /// store the backup in this new directory; - writes a tar archive to standard output
+    #[arg(long, value_name = "dir", group = SINGLE_VALUED, value_parser = path())]
+    to: Option<PathBuf>,
+    #[arg(long, value_name = "dir", group = SINGLE_VALUED, value_parser = path())]
+    #[arg(help = "store it in a dated subdirectory, sharing files with earlier ones; <dir>/latest links to it")]
+    into: Option<PathBuf>,
+    /// with -into: afterwards, remove the oldest backups of this store until this many are left
+    #[arg(long, value_name = "number", value_parser = |text: &str| integer::<usize>(text, 1..=u32::MAX.into()))]
+    keep: Option<usize>,
+    /// leave out members that are down, if a majority of the replicas of every key remains
+    #[arg(long)]
+    allow_down: bool,
+    /// remove the backup NAME from the nodes; exit code 1 if it does not exist
+    #[arg(long)]
+    rm: bool,
+    /// without NAME: list the backups on the nodes
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    connection: Connection,
 }
 
-pub(super) fn backup(backup: &Backup, options: Options) -> Result<(), StartError> {
-    match backup {
-        Backup::Download { target, allow_down } => download::download(target, *allow_down, options),
-        Backup::Make(name) => on_named_nodes(options, |node| Ok(vec![make(node, name)?])),
-        Backup::Remove(name) => on_named_nodes(options, |node| remove(node, name).map(|()| Vec::new())),
-        Backup::List => on_named_nodes(options, list),
+impl Command for Backup {
+    const HELP: Help = Help {
+        usage: &[("kvstore backup [flags] -to DIR [URL]", ""), ("kvstore backup [flags] NAME [URL..]", "")],
+        about: "With -to or -into, finds all members through the URL, then downloads and verifies a backup of each \
+                while they serve. kvstore restore restores it. With NAME, each named node only copies its data to \
+                backups/NAME in its data directory.",
+        ..Help::BULK
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let after_name = self.operands.get(1..).unwrap_or_default();
+        let hint = "kvstore backup -to DIR URL stores a backup in a directory";
+        after_name.iter().try_for_each(|url| check_address_list(url)).map_err(|error| prepend_hint(hint, error))?;
+        let options = |urls| self.connection.options_with(urls);
+        match (self.list, self.rm, self.target()?) {
+            (true, true, _) => return Err(usage_error("backup takes -list or -rm, not both")),
+            (false, false, Some(target)) => download::download(&target, self.allow_down, options(&self.operands)?)?,
+            (_, _, Some(_)) => return Err(usage_error("-list and -rm go with neither -to nor -into")),
+            (_, _, None) if self.allow_down => return Err(usage_error("-allow-down goes with -to or -into")),
+            (true, false, None) => on_named_nodes(options(&self.operands)?, list)?,
+            (false, true, None) => {
+                let name = self.name()?;
+                on_named_nodes(options(after_name)?, |node| remove(node, name).map(|()| Vec::new()))?;
+            }
+            (false, false, None) => {
+                let name = self.name()?;
+                on_named_nodes(options(after_name)?, |node| Ok(vec![make(node, name)?]))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Backup {
+    /// Returns the NAME, which is valid and so needs no URL encoding.
+    fn name(&self) -> Result<&str, StartError> {
+        match self.operands.first() {
+            Some(name) if BackupName::new(name.as_bytes()).is_some() => Ok(name),
+            Some(_) => Err(usage_error(format!("{}; -to DIR names a directory", BackupName::RULE))),
+            None => Err(usage_error("backup needs a NAME, or -to DIR, or -list")),
+        }
+    }
+
+    fn target(&self) -> Result<Option<Target>, StartError> {
+        match (self.to.clone(), self.into.clone()) {
+            (Some(_), Some(_)) => Err(usage_error("backup takes -to or -into, not both")),
+            (_, None) if self.keep.is_some() => Err(usage_error("-keep goes with -into")),
+            (Some(dir), _) | (_, Some(dir)) if dir.as_os_str().is_empty() => {
+                Err(usage_error("the name of the directory is empty"))
+            }
+            (_, Some(parent)) => Ok(Some(Target::Dated { parent, keep: self.keep })),
+            (Some(dir), None) if dir.as_os_str() == backups::stream::ARGUMENT => Ok(Some(Target::Stream)),
+            (dir, None) => Ok(dir.map(Target::New)),
+        }
     }
 }
 

@@ -15,23 +15,23 @@ const SAMPLE_BYTES: usize = 4096;
 
 /// How the input of an import is read.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::cli::client) struct InputOptions {
+pub(super) struct InputOptions {
     /// The format, or `None` to detect it from the first bytes.
-    pub(in crate::cli::client) format: Option<Format>,
+    pub(super) format: Option<Format>,
     /// Set if the input has records with any fields, instead of rows.
-    pub(in crate::cli::client) record_key: Option<RecordKey>,
+    pub(super) record_key: Option<RecordKey>,
     /// The number of lines of NDJSON, or rows of another format, that an earlier run has already processed.
-    pub(in crate::cli::client) skip: u64,
+    pub(super) skip: u64,
     /// Accept an export whose end marker is missing or has the wrong row count.
-    pub(in crate::cli::client) partial: bool,
+    pub(super) partial: bool,
     /// Accept what is probably a mistake: repeated keys of records, and suspicious rows and columns of CSV.
-    pub(in crate::cli::client) force: bool,
+    pub(super) force: bool,
     /// The command line has a consistency level, which overrides that of a batch.
-    pub(in crate::cli::client) has_level: bool,
+    pub(super) has_level: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli::client) enum Format {
+pub(super) enum Format {
     /// JSON objects that each begin on a new line, as `kvstore export` and `jq` write them.
     Ndjson,
     Json(Shape),
@@ -42,7 +42,7 @@ pub(in crate::cli::client) enum Format {
 
 impl Format {
     /// Parses the value of `-format`. `None` means automatic detection. The error lists the allowed values.
-    pub(in crate::cli::client) fn from_name(word: &str) -> Result<Option<Format>, String> {
+    pub(super) fn from_name(word: &str) -> Result<Option<Format>, String> {
         Ok(Some(match &*word.to_ascii_lowercase() {
             "auto" | "json" => return Ok(None),
             "ndjson" | "jsonl" => Format::Ndjson,
@@ -77,7 +77,7 @@ impl Format {
     }
 
     /// True if the format can hold records with any fields.
-    pub(in crate::cli::client) fn can_hold_records(self) -> bool {
+    pub(super) fn can_hold_records(self) -> bool {
         !matches!(self, Format::Json(Shape::Batch | Shape::Object))
     }
 }

@@ -63,7 +63,7 @@ impl Loader {
             clock: Clock::start(),
             due: Instant(0),
             pacer: import.rate.filter(|_| !import.is_dry_run).map(GroupPacer::new),
-            if_absent: import.if_absent,
+            if_absent: import.condition.is_some(),
             skipped: SkippedRows::default(),
             failure: None,
         })

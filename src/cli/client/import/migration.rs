@@ -7,15 +7,15 @@ use crate::cli::client::pages::Range;
 use crate::node::api::request::write_options::check_expiry_time;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::cli::client) struct Migration {
-    pub(in crate::cli::client) source: SourceOptions,
+pub(super) struct Migration {
+    pub(super) source: SourceOptions,
     /// The text that is put before each key.
-    pub(in crate::cli::client) prefix: String,
-    pub(in crate::cli::client) mode: Mode,
+    pub(super) prefix: String,
+    pub(super) mode: Mode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli::client) enum Mode {
+pub(super) enum Mode {
     Copy,
     Follow,
     Compare,

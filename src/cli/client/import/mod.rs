@@ -6,6 +6,7 @@ mod compare;
 mod copy;
 mod csv;
 mod decoder;
+mod flags;
 mod follow;
 mod foreign;
 mod format;
@@ -26,9 +27,8 @@ mod source;
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
-use std::num::NonZeroU32;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::Path;
+use std::process::ExitCode;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -37,13 +37,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::cause::Cause;
 use self::copy::Copier;
-pub(super) use self::format::{Format, InputOptions};
+pub(in crate::cli) use self::flags::Import;
+use self::flags::Origin;
+use self::format::InputOptions;
 use self::loader::{FlushingInput, Loader};
-pub(super) use self::migration::{Migration, Mode};
-pub(super) use self::records::RecordKey;
+use self::migration::{Migration, Mode};
+use self::records::RecordKey;
 use self::rejects::Rejects;
-pub(super) use self::source::{Address, SourceOptions, is_source_url};
 use super::ndjson::{Expiry, Row};
+use super::shared_flags::{BULK_TIMEOUT, CONSISTENCY, TOKEN_NOTE, URLS, quiet};
 use super::{not_done, warn};
 use crate::base::condition::Condition;
 use crate::base::hash::Map;
@@ -51,28 +53,47 @@ use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::args::url::ADDRESS_RULE;
+use crate::cli::args::{Command, Help, SharedFlag};
 use crate::node::api::request::write_options::check_expiry_time;
 use crate::remote::client::{Client, Error, Kind, Options, Ttl, WriteOptions, format_ttl};
 use crate::rt::threaded::pipe::Input;
 use crate::rt::threaded::wall_ms;
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Import {
-    /// The input file, or `None` for standard input.
-    pub(super) file: Option<PathBuf>,
-    pub(super) input: InputOptions,
-    /// Set if a running store is read instead of a file.
-    pub(super) migration: Option<Box<Migration>>,
-    /// Read everything, but store nothing.
-    pub(super) is_dry_run: bool,
-    /// The file that gets what cannot be imported.
-    pub(super) rejects: Option<PathBuf>,
-    /// Do not overwrite keys that have a value.
-    pub(super) if_absent: bool,
-    /// The most rows to store per second.
-    pub(super) rate: Option<NonZeroU32>,
-    /// The time to live of the rows that have no expiry of their own.
-    pub(super) ttl: Option<Duration>,
+impl Command for Import {
+    const HELP: Help = Help {
+        usage: &[("kvstore import [flags] [URL..] [FILE]", ""), ("kvstore import [flags] -from SOURCE [URL..]", "")],
+        about: "Stores the rows of FILE or of standard input as new writes. It stops at the first bad row, and says \
+                how to resume. It recognises an export, other JSON rows with the fields key and value, the body of \
+                /batch, and CSV with those columns. With -key, it reads JSON objects or CSV with any fields. With \
+                -from, it copies a running Redis, Valkey or etcd.",
+        shared_flags: &[
+            SharedFlag::new("w", "number of replicas that must store each write [a majority]").after("force"),
+            CONSISTENCY.after("force"),
+            URLS,
+            BULK_TIMEOUT,
+            quiet("print no progress"),
+        ],
+        notes: &[
+            "To move in: start -follow, stop the source's writers, run -compare, stop the follower, and only then let \
+             the application write to kvstore.",
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 1 done except for what is reported as left out, or -compare has found differences, 2 \
+             usage, 3 not done or only partly done, 4 unknown: some rows may be stored, and were not sent again",
+        ],
+        ..Help::CLIENT
+    };
+    /// The error says where to resume.
+    const ALWAYS_SHOWS_ERRORS: bool = true;
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let origin = self.origin()?;
+        let options = self.connection.options_with(&self.urls())?;
+        match origin {
+            Origin::File(file, input) => import_file(&self, file.as_deref(), &input, &options)?,
+            Origin::Store(migration) => migrate(&self, &migration, &options)?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// The numbers of rows that were not stored.
@@ -116,20 +137,19 @@ impl Item<'_> {
     }
 }
 
-fn open(import: &Import) -> Result<Input, StartError> {
+fn open(file: Option<&Path>) -> Result<Input, StartError> {
     let refused = |error: String| {
         StartError::usage(error, format!("kvstore import URL FILE, or kvstore import URL < FILE; {ADDRESS_RULE}"))
     };
-    match &import.file {
+    match file {
         Some(path) => Input::open(path).map_err(|error| refused(format!("{}: {error}", path.display()))),
         None if std::io::stdin().is_terminal() => Err(refused("import reads a file or standard input".to_owned())),
         None => Input::standard().map_err(|error| refused(format!("standard input: {error}"))),
     }
 }
 
-pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartError> {
-    let Some(migration) = &import.migration else { return import_file(import, options) };
-    let force = import.input.force;
+fn migrate(import: &Import, migration: &Migration, options: &Options) -> Result<(), StartError> {
+    let force = import.force;
     let source = &mut *source::open(&migration.source, options.timeout, force)?;
     match migration.mode {
         Mode::Copy => copy::copy(source, Copier::new(import, migration, options)?),
@@ -138,11 +158,16 @@ pub(super) fn import(import: &Import, options: &Options) -> Result<(), StartErro
     }
 }
 
-fn import_file(import: &Import, options: &Options) -> Result<(), StartError> {
-    let input = open(import)?;
+fn import_file(
+    import: &Import,
+    file: Option<&Path>,
+    reading: &InputOptions,
+    options: &Options,
+) -> Result<(), StartError> {
+    let input = open(file)?;
     let loader = RefCell::new(Loader::new(options, import)?);
     let mut rejects = Rejects::new(import.rejects.as_deref())?;
-    let mut read = read_rows(FlushingInput { input, loader: &loader }, import, &mut rejects).map_err(not_done);
+    let mut read = read_rows(FlushingInput { input, loader: &loader }, import, reading, &mut rejects).map_err(not_done);
     if let Err(failure) = &mut read
         && import.is_dry_run
     {
@@ -152,9 +177,14 @@ fn import_file(import: &Import, options: &Options) -> Result<(), StartError> {
 }
 
 /// Passes the rows to the input's loader, until they end or it fails.
-fn read_rows(input: FlushingInput<'_>, import: &Import, rejects: &mut Rejects) -> Result<(), StartError> {
+fn read_rows(
+    input: FlushingInput<'_>,
+    import: &Import,
+    reading: &InputOptions,
+    rejects: &mut Rejects,
+) -> Result<(), StartError> {
     let loader = input.loader;
-    let mut rows = format::open(input, &import.input, Box::new(|text| warn(false, text)))?;
+    let mut rows = format::open(input, reading, Box::new(|text| warn(false, text)))?;
     let goes_on = import.is_dry_run || import.rejects.is_some();
     let mut key_hashes = Map::default();
     while loader.borrow().check().is_ok() {
@@ -168,7 +198,7 @@ fn read_rows(input: FlushingInput<'_>, import: &Import, rejects: &mut Rejects) -
                 continue;
             }
         };
-        if let Err((cause, why)) = check_row(&row, &import.input, &mut key_hashes) {
+        if let Err((cause, why)) = check_row(&row, reading, &mut key_hashes) {
             let error = format!("the row with the key {}: {why}", quoted(row.key.as_bytes()));
             if goes_on {
                 rejects.add_row(&serde_json::to_vec(&Item::of(&row)).expect("an item serializes"), cause, &error)?;

@@ -27,9 +27,9 @@ pub(super) struct Bytes {
 
 /// How the key of a record is made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cli::client) struct RecordKey {
-    pub(in crate::cli::client) field: String,
-    pub(in crate::cli::client) prefix: String,
+pub(super) struct RecordKey {
+    pub(super) field: String,
+    pub(super) prefix: String,
 }
 
 impl RecordKey {

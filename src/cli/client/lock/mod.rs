@@ -12,6 +12,7 @@ mod watchdog;
 
 use std::ffi::OsString;
 use std::io;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use self::holder::{Action, Config, Event, Holder};
@@ -21,8 +22,13 @@ use self::watchdog::Watchdog;
 pub(in crate::cli) use self::watchdog::run_if_watchdog;
 use super::connect::no_socket;
 use super::failure::explain;
+use super::shared_flags::{Bytes, Connection, TOKEN_NOTE, key, quiet};
 use super::{not_done, warn};
+use crate::base::limits::{LOCK_TTL_MIN, TTL_MAX};
+use crate::base::units::{parse_seconds, show_duration};
 use crate::cli::StartError;
+use crate::cli::args::{Command, Help};
+use crate::node::api::request::write_options::parse_ttl;
 use crate::remote::Request;
 use crate::remote::client::{Client, Credentials, Kind, Options, RequestKind};
 use crate::rt::linux::{host, random_u64};
@@ -33,15 +39,58 @@ use crate::rt::threaded::process;
 /// One thread for each node is started in advance, up to the number of attempts to renew that fit into a lease.
 const REQUEST_THREADS_MAX: usize = 4;
 
-/// The arguments of `kvstore lock`.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Lock {
-    pub(super) name: Vec<u8>,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Lock {
+    #[arg(value_parser = key())]
+    name: Bytes,
     /// The program and its arguments.
-    pub(super) command: Vec<OsString>,
-    pub(super) ttl: Duration,
-    /// How long to wait for the lock. `None` means without a limit.
-    pub(super) wait: Option<Duration>,
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+    /// length of the lease, at least 2s; the lock of a dead holder is free after this time
+    #[arg(long, value_name = "duration", default_value = "15s", value_parser = lease_length)]
+    ttl: Duration,
+    /// give up if the lock is not free within this time; 0 tries once [no limit]
+    #[arg(long, value_name = "duration", value_parser = wait_limit)]
+    wait: Option<Duration>,
+    /// a token for the lock alone, whose rate the command cannot use up
+    #[arg(long, value_name = "path")]
+    token_file: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Lock {
+    const HELP: Help = Help {
+        usage: &[("kvstore lock [flags] NAME -- COMMAND..", "")],
+        about: "Waits for the lock NAME, which is a key, and runs the command with the fencing token in \
+                KVSTORE_FENCE. Renews the lease meanwhile, and releases the lock afterwards. If the lease cannot be \
+                renewed, or this program is killed, the command and its children get SIGTERM and then SIGKILL before \
+                another holder can start.",
+        shared_flags: &[quiet("print no warnings, errors or hints")],
+        notes: &[
+            TOKEN_NOTE,
+            "Exit codes: that of the command, or 128+N after signal N; 1 not acquired, 2 usage, 3 refused, or no \
+             answer,\n\
+             4 the lease was lost, 126 the command cannot be run, 127 it does not exist",
+        ],
+        wrong_operands: "lock needs one NAME, then --, and then a COMMAND",
+        hint: "kvstore lock -help; the COMMAND follows --",
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let options = Options { token_file: self.token_file.clone(), ..self.connection.options()? };
+        lock(&self, options).map(ExitCode::from)
+    }
+}
+
+fn lease_length(text: &str) -> Result<Duration, String> {
+    let ttl = parse_ttl(text.as_bytes()).filter(|ttl| *ttl >= LOCK_TTL_MIN);
+    ttl.ok_or_else(|| format!("a duration from {} to 10 years, such as 15s", show_duration(LOCK_TTL_MIN)))
+}
+
+fn wait_limit(text: &str) -> Result<Duration, &'static str> {
+    parse_seconds(text).filter(|wait| *wait <= TTL_MAX).ok_or("0, or a duration of up to 10 years, such as 30s")
 }
 
 /// A message from a background thread.
@@ -79,7 +128,7 @@ impl Lock {
 }
 
 /// Runs the command under the lock, and returns its exit code.
-pub(super) fn lock(lock: &Lock, options: Options) -> Result<u8, StartError> {
+fn lock(lock: &Lock, options: Options) -> Result<u8, StartError> {
     let mut client = Client::from_settings(options)?;
     let options = Options { nodes: client.nodes_by_preference(), ..client.options().clone() };
     let mut credentials = client.into_credentials();

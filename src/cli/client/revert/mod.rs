@@ -9,6 +9,7 @@ mod plan;
 mod snapshot;
 mod writers;
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use self::change::{Change, Outcome, Present, Terms};
@@ -19,24 +20,72 @@ use self::writers::Writers;
 use super::failure::prepend_hint;
 use super::pages::{Range, fix_time};
 use super::progress::Progress;
+use super::shared_flags::{Bytes, Connection, DASH_HINT, NO_PROGRESS, TOKEN_NOTE, bytes, key, time, timeout};
 use super::{NOT_FOUND, print, print_hint, warn};
 use crate::base::history::read_time::{ReadTime, show_read_time};
 use crate::base::quote::{escape_invisible, quoted};
 use crate::cli::StartError;
+use crate::cli::args::{Command, Help, SINGLE_VALUED, usage_error};
 use crate::remote::client::{Client, Options};
 use crate::rt::threaded::Clock;
 
 /// The pause before the writes that a size limit has refused are tried again.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(500);
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Revert {
-    pub(super) range: Range,
-    pub(super) to: ReadTime,
-    pub(super) until: Option<ReadTime>,
-    pub(super) is_dry_run: bool,
-    /// Skip the parts of the prefix that have no history.
-    pub(super) is_partial: bool,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Revert {
+    #[arg(value_parser = key())]
+    key: Option<Bytes>,
+    /// the time to go back to: 2026-03-01T09:30:00Z, -15m, or a version
+    #[arg(long, value_name = "time", group = SINGLE_VALUED, value_parser = time)]
+    to: Option<ReadTime>,
+    /// spare and list the keys that were written after this time
+    #[arg(long, value_name = "time", group = SINGLE_VALUED, value_parser = time)]
+    until: Option<ReadTime>,
+    /// revert all keys with this prefix
+    #[arg(long, value_name = "prefix", group = SINGLE_VALUED, value_parser = bytes())]
+    prefix: Option<Bytes>,
+    /// skip and list the parts of the prefix that have no history at that time
+    #[arg(long)]
+    partial: bool,
+    /// list what would change, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Revert {
+    const HELP: Help = Help {
+        usage: &[("kvstore revert [flags] -to TIME KEY", ""), ("kvstore revert [flags] -to TIME -prefix PREFIX", "")],
+        about: "Makes keys that have history what they were at TIME. It writes back changed and deleted values with \
+                their expiry, and deletes newer keys. It can be repeated with the absolute times that it prints.",
+        shared_flags: &[timeout("60s", "how long to wait for an answer, and to retry a request"), NO_PROGRESS],
+        notes: &[
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 1 done except for keys that were written meanwhile, 2 usage,\n\
+             3 not done or only partly done, 4 also, the last writes may have been applied",
+        ],
+        wrong_operands: "revert needs either one KEY or -prefix",
+        hint: DASH_HINT,
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let range = match (self.key.clone(), self.prefix.clone()) {
+            (Some(key), None) => Range { start: key.clone(), end: key, ..Range::default() },
+            (None, Some(prefix)) if prefix.is_empty() => {
+                return Err(usage_error("-prefix is empty: that would be every key"));
+            }
+            (None, Some(prefix)) => Range { prefix, ..Range::default() },
+            _ => return Err(usage_error(Self::HELP.wrong_operands)),
+        };
+        let to = self.to.ok_or_else(|| usage_error("revert needs -to, such as -to -15m"))?;
+        let options = self.connection.options()?;
+        self.connection.hint_at_wildcard(range.only_key().unwrap_or(&range.prefix));
+        revert(&self, &range, to, &options)?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 struct Run<'a> {
@@ -56,8 +105,8 @@ struct Counts {
     conflicts: u64,
 }
 
-pub(super) fn revert(revert: &Revert, options: &Options) -> Result<(), StartError> {
-    let (parts, to) = revert.parts(options)?;
+fn revert(revert: &Revert, range: &Range, to: ReadTime, options: &Options) -> Result<(), StartError> {
+    let (parts, to) = covered_parts(range, to, revert.partial, options)?;
     let open = |time| Snapshot::open(&parts.covered, time, options);
     let past = open(to)?;
     let until = revert.until.map(open).transpose()?.map(|snapshot| snapshot.at);
@@ -72,7 +121,7 @@ pub(super) fn revert(revert: &Revert, options: &Options) -> Result<(), StartErro
         }
     }
     let present = open(ReadTime::Now)?;
-    let terms = Terms { present_at: present.at, until, is_dry_run: revert.is_dry_run };
+    let terms = Terms { present_at: present.at, until, is_dry_run: revert.dry_run };
     let mut progress = Progress::start(options.quiet);
     if terms.is_dry_run {
         progress.note(&format!("dry run with {times}"));
@@ -97,37 +146,40 @@ pub(super) fn revert(revert: &Revert, options: &Options) -> Result<(), StartErro
         return Err(StartError { exit: NOT_FOUND, ..StartError::new(error, format!("to revert them too, {repeat}")) });
     }
     if !has_changes {
-        print_hint(options.quiet, &revert.explain_no_change(run.counts.unchanged > 0));
+        print_hint(options.quiet, &explain_no_change(range, run.counts.unchanged > 0));
     }
     Ok(())
 }
 
-impl Revert {
-    /// Returns the ranges to revert, and the time at which they have history.
-    fn parts(&self, options: &Options) -> Result<(Parts, ReadTime), StartError> {
-        if self.range.only_key().is_some() {
-            return Ok((Parts { covered: vec![self.range.clone()], skipped: Vec::new() }, self.to));
-        }
-        let mut nodes = client_at(self.to, options)?;
-        let parts = parts::divide(&mut nodes, &self.range, self.is_partial)?;
-        Ok((parts, nodes.options().as_of.expect("the client reads the past")))
+/// Returns the ranges to revert, and the time at which they have history.
+fn covered_parts(
+    range: &Range,
+    to: ReadTime,
+    is_partial: bool,
+    options: &Options,
+) -> Result<(Parts, ReadTime), StartError> {
+    if range.only_key().is_some() {
+        return Ok((Parts { covered: vec![range.clone()], skipped: Vec::new() }, to));
     }
+    let mut nodes = client_at(to, options)?;
+    let parts = parts::divide(&mut nodes, range, is_partial)?;
+    Ok((parts, nodes.options().as_of.expect("the client reads the past")))
+}
 
-    /// Says what the user may have meant. `has_keys` is true if either snapshot has any.
-    fn explain_no_change(&self, has_keys: bool) -> String {
-        let finding = match self.range.only_key() {
-            _ if has_keys => "nothing differs from that time".to_owned(),
-            Some(key) => format!(
-                "the key {0} has no value, now or at that time; for all keys below it, use -prefix {0}",
-                quoted(key)
-            ),
-            None => format!("no key begins with {}, now or at that time", quoted(&self.range.prefix)),
-        };
-        format!(
-            "{finding}. -to must be before the mistake: kvstore history KEY lists the times of a key, and node.log \
-             names the -to for a deleted prefix"
-        )
-    }
+/// Says what the user may have meant. `has_keys` is true if either snapshot has any.
+fn explain_no_change(range: &Range, has_keys: bool) -> String {
+    let finding = match range.only_key() {
+        _ if has_keys => "nothing differs from that time".to_owned(),
+        Some(key) => format!(
+            "the key {0} has no value, now or at that time; for all keys below it, use -prefix {0}",
+            quoted(key)
+        ),
+        None => format!("no key begins with {}, now or at that time", quoted(&range.prefix)),
+    };
+    format!(
+        "{finding}. -to must be before the mistake: kvstore history KEY lists the times of a key, and node.log \
+         names the -to for a deleted prefix"
+    )
 }
 
 impl Run<'_> {

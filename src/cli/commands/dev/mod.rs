@@ -4,7 +4,6 @@
 mod layout;
 mod supervisor;
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,13 +11,12 @@ use std::time::Duration;
 
 use self::layout::Layout;
 use crate::base::budget::{Budget, machine_limit};
-use crate::cli::args::flag::{Operands, Syntax, flag};
-use crate::cli::args::parser::CommandLine;
+use crate::cli::args::{ArgError, Command, Help};
 use crate::cli::config::Settings;
 use crate::cli::config::names::check_environment;
 use crate::cli::config::parse::{integer, path};
 use crate::cli::config::settings::{Setting, Source, groups};
-use crate::cli::{StartError, help_if_requested, invalid_setting};
+use crate::cli::{StartError, invalid_setting};
 use crate::data_dir::members_file::member_list::MemberList;
 use crate::rt::linux;
 
@@ -30,57 +28,57 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(1);
 const OTHER_CLUSTER_HINT: &str =
     "stop what uses it, or choose other ports and another directory, as in kvstore dev -port 9081 -dir ./data/dev2";
 
-/// The command line of `kvstore dev`.
-pub(super) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore dev [flags]", "")],
+#[derive(clap::Args)]
+pub(in crate::cli) struct Dev {
+    /// number of nodes
+    #[arg(long, value_name = "number", default_value = "3")]
+    #[arg(value_parser = |text: &str| integer::<u16>(text, 1..=NODES_MAX))]
+    nodes: u16,
+    /// port of the first node; the others take the next ones
+    #[arg(long, value_name = "port", default_value = "8081")]
+    port: String,
+    /// directory for the data directories of the nodes
+    #[arg(long, value_name = "path", default_value = "./data/dev", value_parser = path)]
+    dir: String,
+    /// cores of each node; default: its share of the CPUs, at most 2
+    #[arg(long, value_name = "number")]
+    cores: Option<String>,
+    /// memory limit of each node; default: its share of the memory
+    #[arg(long, value_name = "size")]
+    memory_limit: Option<String>,
+}
+
+impl Command for Dev {
+    const HELP: Help = Help {
+        usage: &[("kvstore dev [flags]", "")],
         about: "Runs a cluster on this machine, with an hour of history. If you kill a node, the others go on. \
                 Ctrl-C stops all of them, and keeps their data.",
-        flags: vec![
-            flag("nodes", "number", "3", "number of nodes"),
-            flag("port", "port", "8081", "port of the first node; the others take the next ones"),
-            flag("dir", "path", "./data/dev", "directory for the data directories of the nodes"),
-            flag("cores", "number", "", "cores of each node; default: its share of the CPUs, at most 2"),
-            flag("memory-limit", "size", "", "memory limit of each node; default: its share of the memory"),
-        ],
-        notes: vec![
-            "The nodes take settings from the environment, except addresses, members, tokens and TLS. They ignore .env.",
+        notes: &[
+            "The nodes take settings from the environment, except addresses, members, tokens and TLS. They ignore \
+             .env.",
             "Exit codes: 0 stopped as asked, 1 a node did not start or stop properly, or none is left, 2 usage",
         ],
-        operands: Operands::None,
-        ..Syntax::default()
-    }
-}
-
-/// Runs `kvstore dev` with the arguments that follow the subcommand.
-pub(in crate::cli) fn dev(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), out) {
-        return Ok(code);
-    }
-    let layout = parse(argv)?;
-    check_members(&layout)?;
-    check_ports(&layout)?;
-    supervisor::run(&layout, out)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn parse(argv: &[String]) -> Result<Layout, StartError> {
-    let line = syntax().parse(argv, "kvstore dev -help")?;
-    let text = |name: &str| line.text(name).unwrap_or_default();
-    let invalid = |name: &str, allowed: String| {
-        StartError::usage(format!("-{name} {:?} is not allowed", text(name)), format!("allowed: {allowed}"))
+        ..Help::PLAIN
     };
-    let nodes: u16 = integer(text("nodes"), 1..=NODES_MAX).map_err(|allowed| invalid("nodes", allowed))?;
-    let others = nodes - 1;
-    let port: u16 =
-        integer(text("port"), 1..=u64::from(u16::MAX - others)).map_err(|allowed| invalid("port", allowed))?;
-    Ok(Layout {
-        program: std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned(),
-        ports: port..=port + others,
-        dir: path(text("dir")).map_err(|allowed| invalid("dir", allowed))?,
-        variables: node_variables(nodes, &line)?,
-        ignored: ignored_variables(),
-    })
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        // The highest port depends on `-nodes`.
+        let others = self.nodes - 1;
+        let port: u16 = integer(&self.port, 1..=u64::from(u16::MAX - others)).map_err(|allowed| {
+            ArgError::InvalidValue { flag: "-port".to_owned(), value: self.port.clone(), allowed }
+        })?;
+        let layout = Layout {
+            program: std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned(),
+            ports: port..=port + others,
+            variables: node_variables(&self)?,
+            dir: self.dir,
+            ignored: ignored_variables(),
+        };
+        check_members(&layout)?;
+        check_ports(&layout)?;
+        supervisor::run(&layout, &mut std::io::stdout())?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 /// Returns the variables of the environment that describe some other cluster.
@@ -92,22 +90,24 @@ fn ignored_variables() -> Vec<&'static str> {
 }
 
 /// Returns the settings of the flags and the environment, and the defaults of this command for the others.
-fn node_variables(nodes: u16, line: &CommandLine) -> Result<Vec<(&'static str, String)>, StartError> {
+fn node_variables(dev: &Dev) -> Result<Vec<(&'static str, String)>, StartError> {
     check_environment(std::env::vars_os())?;
     let ignored = ignored_variables();
     let inherited = std::env::vars_os().filter(|(name, _)| ignored.iter().all(|other| name != other));
     let mut settings = Settings::defaults();
     settings.apply_environment(inherited).map_err(invalid_setting)?;
-    for (flag, variable) in [("cores", "KVSTORE_CORES"), ("memory-limit", "MEMORY_LIMIT")] {
-        if let Some(text) = line.text(flag).filter(|text| !text.is_empty()) {
+    for (flag, variable, text) in
+        [("cores", "KVSTORE_CORES", &dev.cores), ("memory-limit", "MEMORY_LIMIT", &dev.memory_limit)]
+    {
+        if let Some(text) = text.as_deref().filter(|text| !text.is_empty()) {
             let setting = Setting::named(variable).expect("the setting exists");
             settings.apply(setting, text, Source::Flag(flag)).map_err(invalid_setting)?;
         }
     }
-    let cpus_per_node = linux::available_cpus()?.len() / usize::from(nodes);
+    let cpus_per_node = linux::available_cpus()?.len() / usize::from(dev.nodes);
     let cores = settings.cores.unwrap_or(cpus_per_node.clamp(1, CORES_MAX));
     // The nodes together take as much memory as a single node on a shared machine.
-    let share = machine_limit(linux::memory().bytes) / u64::from(nodes);
+    let share = machine_limit(linux::memory().bytes) / u64::from(dev.nodes);
     let memory = share.max(Budget::min_limit(cores, settings.shards.unwrap_or(cores as u16)));
 
     let mut variables = settings.texts;

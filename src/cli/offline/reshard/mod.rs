@@ -9,20 +9,21 @@ mod streaming;
 #[cfg(test)]
 mod tests;
 
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::str::FromStr;
 
 use self::copy::{Copied, Plan};
 use super::damage_report;
 use super::offline_dir::{LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit};
 use crate::base::limits::SHARDS_MAX;
-use crate::cli::args::flag::{Syntax, flag, switch};
+use crate::cli::args::{Command, Help, usage_error};
 use crate::cli::backups::io_failure;
 use crate::cli::client::progress::Progress;
 use crate::cli::config::parse::integer;
 use crate::cli::server::log::{escape, format_time};
-use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::cli::{StartError, backups, print_to};
 use crate::data_dir::identity::{self, NodeIdentity, RESHARDED};
 use crate::data_dir::incomplete::RESHARD;
 use crate::rt::threaded::wall_ms;
@@ -35,90 +36,71 @@ const DAMAGE_HINT: &str = "kvstore check names all damage; let the node repair i
 /// The entries of a data directory that are rewritten for OUT, or that hold nothing worth copying.
 const REPLACED: [&str; 8] = ["NODE", "NODE.bak", "EPOCH", "shards", "hints", "LOCK", "tmp", LOST_AND_FOUND];
 
-/// The parsed arguments of `kvstore reshard`.
-#[derive(Debug, PartialEq, Eq)]
-struct ReshardOptions {
+#[derive(clap::Args)]
+pub(in crate::cli) struct Reshard {
+    #[arg(value_parser = PathBuf::from_str)]
     dir: PathBuf,
+    #[arg(value_parser = PathBuf::from_str)]
     out: PathBuf,
-    shards: u16,
+    /// shard count of OUT, 1 to 1024; usually the number of cores that will serve it
+    #[arg(long, value_name = "number", value_parser = shard_count)]
+    shards: Option<u16>,
+    /// print no progress
+    #[arg(long = "q")]
     quiet: bool,
 }
 
-/// Runs `kvstore reshard` with the arguments that follow the subcommand.
-pub(in crate::cli) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, &syntax(), stdout) {
-        return Ok(code);
-    }
-    let ReshardOptions { dir, out, shards, quiet } = parse(argv)?;
-    check_empty_target(&dir, &out, HELP_HINT)?;
-    let source = OfflineDir::open(&dir)?;
-    identity::check_not_resharded(&dir).map_err(with_failure_exit)?;
-    let identity = intact_identity(&source)?;
-    let names = blocking_fs::list(&dir).map_err(io_failure(&dir))?;
-    linux::prepare_process();
-    RESHARD.mark(&out).map_err(io_failure(&out))?;
-    let _lock = linux::lock_dir(&out).map_err(with_failure_exit)?;
-    let plan =
-        Plan { marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)), dir, out, identity, shards };
-    let copied = execute(&plan, quiet).map_err(|error| StartError {
-        error: format!("{}; {} is not complete: delete it", error.error, plan.out.display()),
-        ..error
-    })?;
-    // OUT is complete, so a failure is harmless.
-    clean_up(&plan).unwrap_or_default();
-    if let Some(why) = &copied.marker_error {
-        let warning = format!("warning: nothing prevents a node from starting on the old directory, because {why}");
-        print_to(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
-    }
-    for line in summary(&plan, &copied, &names) {
-        print_to(stdout, &format!("{}\n", escape(&line)));
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The command line of `kvstore reshard`.
-pub(in crate::cli) fn syntax() -> Syntax {
-    Syntax {
-        usage: vec![("kvstore reshard -shards N [-q] DIR OUT", "")],
+impl Command for Reshard {
+    const HELP: Help = Help {
+        usage: &[("kvstore reshard -shards N [-q] DIR OUT", "")],
         about: "Copies a stopped node to a directory with another number of shards. OUT is the same node: start it in \
                 place of DIR, with the same settings. Reshard a cluster one member at a time.",
         operand_help: &[
             ("DIR", "the data directory of a stopped node; its data stays as it is"),
             ("OUT", "a new or empty directory outside DIR, with as much free space as DIR uses"),
         ],
-        flags: vec![
-            flag(
-                "shards",
-                "number",
-                "",
-                "shard count of OUT, 1 to 1024; usually the number of cores that will serve it",
-            ),
-            switch("q", "print no progress"),
-        ],
-        notes: vec![
+        notes: &[
             "DIR must not serve again once OUT has. A file RESHARDED in DIR prevents a node from starting there.",
             "Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed",
         ],
-        ..Syntax::default()
+        wrong_operands: "reshard needs a data directory and a new one",
+        ..Help::PLAIN
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let Reshard { dir, out, shards, quiet } = self;
+        let shards =
+            shards.ok_or_else(|| usage_error("reshard needs -shards, the number of shards of the new directory"))?;
+        check_empty_target(&dir, &out, HELP_HINT)?;
+        let source = OfflineDir::open(&dir)?;
+        identity::check_not_resharded(&dir).map_err(with_failure_exit)?;
+        let identity = intact_identity(&source)?;
+        let names = blocking_fs::list(&dir).map_err(io_failure(&dir))?;
+        linux::prepare_process();
+        RESHARD.mark(&out).map_err(io_failure(&out))?;
+        let _lock = linux::lock_dir(&out).map_err(with_failure_exit)?;
+        let plan =
+            Plan { marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)), dir, out, identity, shards };
+        let copied = execute(&plan, quiet).map_err(|error| StartError {
+            error: format!("{}; {} is not complete: delete it", error.error, plan.out.display()),
+            ..error
+        })?;
+        // OUT is complete, so a failure is harmless.
+        clean_up(&plan).unwrap_or_default();
+        if let Some(why) = &copied.marker_error {
+            let warning = format!("warning: nothing prevents a node from starting on the old directory, because {why}");
+            print_to(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
+        }
+        for line in summary(&plan, &copied, &names) {
+            print_to(&mut std::io::stdout(), &format!("{}\n", escape(&line)));
+        }
+        Ok(ExitCode::SUCCESS)
     }
 }
 
-fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
-    let refused = |error: &str| StartError::usage(error, HELP_HINT);
-    let line = syntax().parse(argv, HELP_HINT)?;
-    let [dir, out] = line.operands()[..] else {
-        return Err(refused("reshard needs a data directory and a new one"));
-    };
-    let Some(shards) = line.text("shards") else {
-        return Err(refused("reshard needs -shards, the number of shards of the new directory"));
-    };
-    Ok(ReshardOptions {
-        dir: dir.into(),
-        out: out.into(),
-        shards: integer(shards, 1..=u64::from(SHARDS_MAX))
-            .map_err(|allowed| refused(&format!("-shards {shards:?} is not {allowed}")))?,
-        quiet: line.is_on("q")?,
-    })
+fn shard_count(text: &str) -> Result<u16, StartError> {
+    integer(text, 1..=u64::from(SHARDS_MAX))
+        .map_err(|allowed| usage_error(format!("-shards {text:?} is not {allowed}")))
 }
 
 /// Returns the identity of the directory, or an error if any of its metadata files is corrupt.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::copy::{Copied, Plan, copy};
-use super::{is_damage, parse};
+use super::{Reshard, is_damage};
 use crate::base::checksummed;
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::{Partitioner, overlapping_shards};
@@ -20,6 +20,7 @@ use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::sized;
 use crate::base::version::Version;
+use crate::cli::args::command::parse;
 use crate::data_dir::epoch_file::EpochFile;
 use crate::data_dir::epoch_file::StreamProgress;
 use crate::data_dir::identity::NodeIdentity;
@@ -437,12 +438,12 @@ fn new_tables_are_compressed_if_old_ones_are() {
 #[test]
 fn two_directories_and_a_valid_shard_count_are_required() {
     let parsed = |line: &str| {
-        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse(&argv).map(|options| (options.shards, options.quiet)).map_err(|error| error.exit)
+        let parsed = parse::<Reshard>(&Vec::from_iter(line.split_whitespace()));
+        parsed.map(|flags| (flags.shards, flags.quiet)).map_err(|error| error.exit)
     };
-    assert_eq!(parsed("-shards 1024 a b"), Ok((1024, false)));
-    assert_eq!(parsed("a b --shards=1 -q"), Ok((1, true)));
-    for line in ["", "a b", "-shards 2 a", "-shards 2 a b c", "a b -shards", "-x -shards 2 a b"] {
+    assert_eq!(parsed("-shards 1024 a b"), Ok((Some(1024), false)));
+    assert_eq!(parsed("a b --shards=1 -q"), Ok((Some(1), true)));
+    for line in ["", "-shards 2 a", "-shards 2 a b c", "a b -shards", "-x -shards 2 a b"] {
         assert_eq!(parsed(line), Err(2), "{line}");
     }
     for shards in ["0", "1025", "-1", "two", "1.5"] {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use self::access::Access;
 use self::address::Product;
-pub(in crate::cli::client) use self::address::{Address, is_source_url};
+pub(super) use self::address::{Address, is_source_url};
 use super::cause::Cause;
 use crate::cli::StartError;
 use crate::cli::client::not_done;
@@ -24,14 +24,14 @@ const EVENTS_MAX: usize = 10_000;
 
 /// The flags that say what to read, and how to connect.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::cli::client) struct SourceOptions {
-    pub(in crate::cli::client) address: Address,
+pub(super) struct SourceOptions {
+    pub(super) address: Address,
     /// Only the keys with this prefix are read.
-    pub(in crate::cli::client) prefix: String,
-    pub(in crate::cli::client) password_file: Option<String>,
-    pub(in crate::cli::client) ca_file: Option<String>,
+    pub(super) prefix: String,
+    pub(super) password_file: Option<String>,
+    pub(super) ca_file: Option<String>,
     /// The files of a client certificate and of its key.
-    pub(in crate::cli::client) certificate_files: Option<(String, String)>,
+    pub(super) certificate_files: Option<(String, String)>,
 }
 
 /// A key, and what the source had under it when it was read.

@@ -4,29 +4,101 @@
 //! confirms their number, if `-r` chooses the replicas that list them, or if the node cannot do it.
 
 use std::io::IsTerminal;
+use std::process::ExitCode;
 
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::failure::{explain, prepend_hint};
 use super::pages::{Pages, Range, key_lines};
+use super::shared_flags::{Bytes, Connection, bytes, condition, explain_prefix_switch, key};
 use super::{confirm, not_done, print};
 use crate::base::limits::IMPORT_BATCH_ROWS;
+use crate::cli::args::{ArgError, Command, Help, SINGLE_VALUED, usage_error};
 use crate::cli::{StartError, print_to};
 use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::remote::client::{Client, Error, Kind, Options, WriteOptions, put_parameter};
+use crate::remote::client::{Client, Error, Kind, WriteOptions, put_parameter};
 
 /// The number of keys that the node deletes for one request, which must take less than `-timeout`.
 const KEYS_PER_REQUEST: u64 = 5000;
 
-/// Whether `kvstore del -prefix` deletes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DeleteMode {
-    AskOnTerminal,
-    Confirmed,
-    /// The keys are only printed.
-    DryRun,
+#[derive(clap::Args)]
+pub(in crate::cli) struct Del {
+    #[arg(value_parser = key())]
+    keys: Vec<Bytes>,
+    /// delete all keys with this prefix, as a majority of replicas lists them (in the zone, with local_quorum); asks on
+    /// a terminal
+    #[arg(long, value_name = "prefix", group = SINGLE_VALUED, value_parser = bytes())]
+    prefix: Option<Bytes>,
+    /// with -prefix: the lowest key to delete
+    #[arg(long, value_name = "key", group = SINGLE_VALUED, value_parser = bytes())]
+    start: Option<Bytes>,
+    /// with -prefix: the highest key to delete
+    #[arg(long, value_name = "key", group = SINGLE_VALUED, value_parser = bytes())]
+    end: Option<Bytes>,
+    /// delete one KEY, and only if it is "present", has this version, or both ("present,VERSION")
+    #[arg(long = "if", value_name = "condition", group = SINGLE_VALUED, value_parser = condition)]
+    condition: Option<WriteOptions>,
+    /// with -prefix: print the keys and their number, and delete nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Del {
+    const HELP: Help = Help {
+        usage: &[("kvstore del [flags] KEY..", ""), ("kvstore del [flags] -prefix PREFIX", "")],
+        about: "Deletes keys. It is not an error if a key does not exist.",
+        ..Help::KEYS
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        self.check()?;
+        let nodes = &mut self.connection.client()?;
+        if let Some(word) = self.keys.iter().chain(&self.prefix).find(|word| word.ends_with(b"*")) {
+            self.connection.hint_at_wildcard(word);
+        }
+        let Some(prefix) = self.prefix else {
+            return delete_keys(nodes, &self.keys, self.condition.unwrap_or_default()).map(|()| ExitCode::SUCCESS);
+        };
+        let range =
+            Range { prefix, start: self.start.unwrap_or_default(), end: self.end.unwrap_or_default(), reverse: false };
+        let must_ask = !self.yes && std::io::stdin().is_terminal();
+        delete_prefix(nodes, &range, self.dry_run, must_ask)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn explain(error: ArgError) -> StartError {
+        explain_prefix_switch::<Self>(error, "the prefix follows its flag: kvstore del -prefix PREFIX")
+    }
+}
+
+impl Del {
+    fn check(&self) -> Result<(), StartError> {
+        for (flag, bound) in [("-start", &self.start), ("-end", &self.end)] {
+            match bound {
+                Some(_) if self.prefix.is_none() => return Err(usage_error(format!("{flag} goes with -prefix"))),
+                Some(key) if key.is_empty() => {
+                    return Err(usage_error(format!("{flag} is empty: leave it out to set no bound")));
+                }
+                _ => {}
+            }
+        }
+        match (&self.keys[..], &self.prefix) {
+            _ if self.condition.is_some() && self.keys.len() != 1 => Err(usage_error("del -if takes one KEY")),
+            ([], None) => Err(usage_error("del needs a KEY, or -prefix")),
+            // An unset shell variable must not delete all data.
+            ([], Some(prefix)) if prefix.is_empty() => Err(usage_error("-prefix is empty: that would be every key")),
+            ([_, ..], Some(_)) => Err(usage_error("del takes keys or -prefix, not both")),
+            (_, None) if self.dry_run => Err(usage_error("-dry-run goes with -prefix")),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The response to `POST /delete?prefix=`.
@@ -36,7 +108,7 @@ struct Deletion {
     more: bool,
 }
 
-pub(super) fn keys(nodes: &mut Client, keys: &[Vec<u8>], write_options: WriteOptions) -> Result<(), StartError> {
+fn delete_keys(nodes: &mut Client, keys: &[Vec<u8>], write_options: WriteOptions) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
         nodes
             .delete(key, write_options)
@@ -72,9 +144,7 @@ fn count_text(keys: u64) -> String {
 }
 
 /// Deletes a range of the keys with a prefix, and prints their number.
-pub(super) fn prefix(options: Options, range: &Range, mode: DeleteMode) -> Result<(), StartError> {
-    let nodes = &mut Client::from_settings(options)?;
-    let must_ask = mode == DeleteMode::AskOnTerminal && std::io::stdin().is_terminal();
+fn delete_prefix(nodes: &mut Client, range: &Range, is_dry_run: bool, must_ask: bool) -> Result<(), StartError> {
     // This read also finds a member that answers, because a write does not fail over from a silent node.
     let status = match nodes.options().r {
         Some(_) => None,
@@ -84,7 +154,7 @@ pub(super) fn prefix(options: Options, range: &Range, mode: DeleteMode) -> Resul
             status => status.unwrap_or_default(),
         }),
     };
-    if mode == DeleteMode::DryRun {
+    if is_dry_run {
         let keys = keys_to_delete(nodes, range, status.as_ref())?;
         return print_dry_run(&keys, nodes.options().quiet);
     }

@@ -6,15 +6,22 @@
 //! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached. Ctrl-C ends the command, but not the change.
 
 mod empty_zones;
+mod flags;
 mod lost_history;
 
 use std::io::IsTerminal;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::Value;
 
+pub(in crate::cli) use self::flags::Cluster;
+use self::flags::Task;
+use super::shared_flags::{ADMIN_TOKEN_NOTE, NO_PROGRESS, timeout};
 use super::{confirm, print, warn};
 use crate::base::units::show_bytes;
+use crate::cli::args::url::parse_node_list;
+use crate::cli::args::{Command, Help, SharedFlag};
 use crate::cli::server::log;
 use crate::cli::{StartError, text_table};
 use crate::cluster::change::{ChangeRequest, Transfer};
@@ -32,28 +39,53 @@ const FINAL_POLLS_MAX: u32 = 40;
 /// The minimum time between two progress lines: on a terminal, and elsewhere.
 const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
-/// The action of `kvstore cluster`.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum ClusterAction {
-    Show {
-        json: bool,
-    },
-    /// Changes the membership. `yes` skips the confirmation, and `waits` waits until the change is complete.
-    Change {
-        change: Box<ChangeRequest>,
-        yes: bool,
-        waits: bool,
-    },
-    Cancel,
+impl Command for Cluster {
+    const HELP: Help = Help {
+        usage: &[
+            ("kvstore cluster [flags] [status|list]", "show the members"),
+            ("kvstore cluster [flags] add NAME..", "add nodes that were started with -join"),
+            (
+                "kvstore cluster [flags] remove NAME..",
+                "remove members, after they have streamed their rows to the others",
+            ),
+            (
+                "kvstore cluster [flags] replace NAME [NEW]",
+                "refill a member that has an empty disk, or replace it with NEW",
+            ),
+            (
+                "kvstore cluster [flags] set NAME=VALUE..",
+                "change n=5, replicas=east:3,west:3, virtual-nodes=128 or zone:HOST:PORT=east",
+            ),
+            ("kvstore cluster [flags] cancel", "cancel the change in progress"),
+        ],
+        about: "Shows the members, or changes them while the cluster serves. A change prints its plan, then its \
+                progress until it ends. A NAME is host:port, as in -peers. Settings may also follow add and remove.",
+        shared_flags: &[
+            SharedFlag::new("at", "the same as -url").after("url"),
+            timeout("60s", "how long to wait for an answer"),
+            NO_PROGRESS,
+        ],
+        notes: &[ADMIN_TOKEN_NOTE, "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached"],
+        subcommands: &["status", "list", "add", "remove", "replace", "set", "cancel"],
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        let task = self.task()?;
+        let mut options = self.connection.admin_options(&[])?;
+        if let Some(urls) = &self.at {
+            options.nodes.extend(parse_node_list(urls)?);
+        }
+        perform(task, &self, options)?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
-pub(super) fn members(action: ClusterAction, options: Options) -> Result<(), StartError> {
+fn perform(task: Task, flags: &Cluster, options: Options) -> Result<(), StartError> {
     let mut client = AdminClient { quiet: options.quiet, nodes: Client::from_settings(options)? };
-    match action {
-        ClusterAction::Show { json: true } => {
-            print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop)
-        }
-        ClusterAction::Show { json: false } => {
+    match task {
+        Task::Show if flags.json => print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop),
+        Task::Show => {
             let cluster = client.fetch_member_status()?;
             print(table(&cluster).as_bytes())?;
             if cluster["change"].is_null()
@@ -64,8 +96,8 @@ pub(super) fn members(action: ClusterAction, options: Options) -> Result<(), Sta
             }
             Ok(())
         }
-        ClusterAction::Change { change, yes, waits } => client.run_change(&change, yes, waits),
-        ClusterAction::Cancel => {
+        Task::Change(change) => client.run_change(&change, flags.yes, !flags.detach),
+        Task::Cancel => {
             client.fetch_member_status()?;
             let decided = client.call(Request::new(Method::Delete, "/cluster")).map_err(explain)?;
             let what = text(&decided["what"]);

@@ -1,11 +1,14 @@
 //! `kvstore config`: shows the settings in force on nodes, and marks those that differ between them.
 
 use std::collections::BTreeSet;
+use std::process::ExitCode;
 
 use serde_json::json;
 
+use super::shared_flags::{ADMIN_TOKEN_NOTE, Connection, NO_PROGRESS, URLS, timeout};
 use super::{not_done, print};
 use crate::base::units::{parse_duration, parse_size};
+use crate::cli::args::{Command, Help};
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::Method;
@@ -15,8 +18,33 @@ use crate::remote::client::{Cause, Client, Error, Options, RequestKind};
 /// The settings that tell nodes apart, so that a difference is not worth a mark.
 const PER_NODE: [&str; 5] = ["NET_PORT", "NET_LISTEN", "NET_HOST_NAMES", "KVSTORE_ADVERTISE", "KVSTORE_DIR"];
 
+#[derive(clap::Args)]
+pub(in crate::cli) struct Config {
+    urls: Vec<String>,
+    /// print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Command for Config {
+    const HELP: Help = Help {
+        usage: &[("kvstore config [flags] [URL..]", "")],
+        about: "Shows each setting in force and its source, but no secret. With several nodes, * marks what differs.",
+        shared_flags: &[URLS, timeout("10s", "how long to wait for each answer"), NO_PROGRESS],
+        notes: &[ADMIN_TOKEN_NOTE, "Exit codes: 0 all nodes have answered, 2 usage, 3 some have not"],
+        ..Help::CLIENT
+    };
+
+    fn run(self) -> Result<ExitCode, StartError> {
+        show(self.connection.admin_options(&self.urls)?, self.json)?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
 /// Prints the settings of the nodes that answer, and then fails if any did not.
-pub(super) fn show(options: Options, as_json: bool) -> Result<(), StartError> {
+fn show(options: Options, as_json: bool) -> Result<(), StartError> {
     let mut reports = Vec::new();
     let mut failure: Option<StartError> = None;
     for mut node in Client::per_node(options)? {
