@@ -12,7 +12,9 @@ fn natural_command_lines_work_or_get_a_hint() {
     node.command().input("unread").run("put app/dash -").exits(0).says("leave out VALUE");
     assert_eq!(out("get app/dash"), "-");
     assert_eq!(node.run("put -q app/* -").exits(0).text(), "");
-    node.run("del app/*").exits(0).says("use -prefix \"app/\"");
+    for line in ["del k", "del -prefix", "scan", "ls", "du", "export -prefix"] {
+        node.run(&format!("{line} app/*")).exits(0).says("use -prefix \"app/\"");
+    }
     assert_eq!(out("ls -prefix app/"), "app/dash\n");
 
     let version = node.command().input([0xff]).run("put -version -ttl 1h bytes").exits(0).out();
