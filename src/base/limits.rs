@@ -110,9 +110,9 @@ pub(crate) const TOMBSTONE_AGE_MIN: Duration = TRANSACTION_ATTEMPT_MAX.saturatin
 
 /// The maximum length of the request line and the header fields together. A longer head gets 431.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
-/// The maximum length of a request target, which fits `/get?key=` and a 4 KiB key with every byte percent-encoded. A
-/// longer target gets 414.
-pub(crate) const TARGET_BYTES_MAX: usize = 16 << 10;
+/// The maximum length of a request target, which fits two 4 KiB keys with every byte percent-encoded. A later page of a
+/// listing needs both, for its prefix and its position. A longer target gets 414.
+pub(crate) const TARGET_BYTES_MAX: usize = 25 << 10;
 /// The maximum number of header fields in one request. A request with more gets 431.
 pub(crate) const HEADER_FIELDS_MAX: usize = 100;
 /// The maximum length of all chunk extensions and trailers of one request. A request with more gets 400 or 431.
@@ -574,7 +574,7 @@ const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));
 // The shipped proxy configurations take no body that is longer than a batch.
 const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 // A key percent-encoded byte by byte fits the target.
-const _: () = assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
+const _: () = assert!(2 * 3 * KEY_BYTES_MAX + 512 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
 // So does a resume token beside it.
 const _: () = assert!(3 * KEY_BYTES_MAX + 64 + WATCH_TOKEN_BYTES_MAX <= TARGET_BYTES_MAX);
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.

@@ -1,5 +1,6 @@
 //! Headless Chromium with one tab, controlled through the DevTools protocol over two pipes. The browser resolves no
-//! host name except `localhost` and those below `example`, which all mean this machine.
+//! host name except `localhost` and those below `example`, which all mean this machine. Its back/forward
+//! cache is on, as it is for users.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};

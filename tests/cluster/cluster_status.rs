@@ -2,7 +2,18 @@
 
 use serde_json::Value;
 
-use crate::three_nodes::{ThreeNodes, get, wait_until};
+use crate::process::{Node, scratch};
+use crate::three_nodes::{ThreeNodes, get, ports, start_member, wait_until};
+
+/// Waits until the node reports this code for why a member has no link.
+pub(super) fn wait_for_cause(node: &Node, cause: &str) {
+    wait_until(cause, || {
+        let text = get(node, "/cluster").1;
+        let all: Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
+        let members = all["members"].as_array().ok_or_else(|| text.clone())?;
+        members.iter().any(|member| member["cause"] == cause).then_some(()).ok_or(text)
+    });
+}
 
 /// Waits until the first node's report on the last node satisfies the predicate.
 fn wait_for_member_status(cluster: &ThreeNodes, what: &str, predicate: impl Fn(&Value) -> bool) {
@@ -30,4 +41,15 @@ fn a_member_is_shown_with_its_own_status_or_its_last_one_if_unreachable() {
         member["state"] == "down" && member["why"] != "" && member["requests"] == 1
     });
     cluster.node(0).run("top -once").exits(3).says(&format!("lack the requests of localhost:{}", cluster.port(2)));
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_name_without_an_address_is_the_cause_of_a_missing_link() {
+    let dir = scratch();
+    let [port] = ports();
+    // A label of over 63 characters fails without a question to a name server.
+    let [own, other] = ["a", "b"].map(|letter| format!("{}:{port}", letter.repeat(64)));
+    let node = start_member(dir.path(), "node", port, &[], &["-advertise", &own, "-peers", &other, "-cores", "1"]);
+    wait_for_cause(&node, "unresolved");
 }

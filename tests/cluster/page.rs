@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::cluster::browser::Browser;
 use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, scratch};
-use crate::three_nodes::{peer_list, ports, put, start_member};
+use crate::test_ca::replace;
+use crate::three_nodes::{ThreeNodes, peer_list, ports, put, start_member};
 
 const TOKEN: &str = "a-token-that-may-write";
 const READ_TOKEN: &str = "a-token-that-only-reads";
@@ -74,7 +75,7 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     ] {
         assert_no_overflow(browser);
         browser.call("Input.insertText", json!({"text": token}));
-        browser.run("document.querySelector('button').click()");
+        browser.run("document.querySelector('#login button').click()");
         wait_for_element_text(browser, "#sentence", words);
     }
     wait_for_element_text(browser, "tbody", &format!("localhost:{}", node.port));
@@ -137,6 +138,54 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     assert_eq!(browser.complaints, [""; 0]);
 }
 
+#[test]
+#[ignore = "long run"]
+fn the_remedy_for_an_emptied_member_stays_and_a_read_without_a_majority_warns() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let browser = &mut browser;
+    let mut cluster = ThreeNodes::start(&[]);
+    let replace = format!("cluster replace localhost:{}", cluster.port(2));
+    let remedy = format!("give up the writes that only it had and run kvstore {replace}.");
+    let empty_the_last = |cluster: &mut ThreeNodes| {
+        cluster.kill(2);
+        std::fs::remove_dir_all(cluster.cwd(2)).expect("it has a directory");
+        cluster.start_node(2);
+    };
+    empty_the_last(&mut cluster);
+    browser.open(cluster.port(0), "/ui");
+    wait_for_element_text(browser, "#sentence", &remedy);
+    cluster.node(0).run(&replace).exits(0);
+
+    empty_the_last(&mut cluster);
+    // After a change of members, an emptied member learns that it is none, and refuses all links.
+    wait_for_element_text(browser, "tbody", "refuses us with 503");
+    wait_for_element_text(browser, "#sentence", &remedy);
+    browser.open(cluster.port(2), "/ui");
+    wait_for_element_text(browser, "#facts", &format!("seen from localhost:{}", cluster.port(2)));
+    wait_for_element_text(browser, "#sentence", &remedy);
+
+    cluster.kill(1);
+    browser.open(cluster.port(0), "/ui#key=unseen");
+    wait_for_element_text(browser, "#outcome", "This key has no value. No majority of the replicas answers");
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_prefix_over_its_size_limit_is_reported_without_its_name() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let dir = scratch();
+    replace(&dir.path().join("rules"), "prefix=team-a/ max-size=1KB\n");
+    let node = Node::start(dir.path(), &[("PREFIX_RULES_FILE", "rules")], &["-cores", "1"]);
+    put(&node, "/put", "team-a/k", &"v".repeat(2000));
+    browser.open(node.port, "/ui");
+    wait_for_element_text(&mut browser, "#sentence", "A prefix is over its max-size, so puts there are refused");
+    assert!(!node.request("GET /cluster", "", "").text().contains("team-a"));
+}
+
 /// Turns the response of a single node into that of three members.
 fn as_three_members(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
@@ -167,10 +216,15 @@ fn mock_response(browser: &mut Browser, all: &Value, last: &Value) {
 #[rustfmt::skip]
 const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"state":"suspect"}"#, "c:1 is slow to answer"),
-    (r#"{"state":"down","why":"failed to lookup address"}"#, "c:1 is not found by its name: check -peers"),
-    (r#"{"state":"down","why":"the certificate has expired"}"#, "by an authority in TLS_CA_FILE."),
-    (r#"{"state":"mismatch","why":"topology differs in n"}"#, "start all members with the same -peers"),
-    (r#"{"state":"mismatch","why":"c:1 has a new or another data directory, 1f"}"#, "run kvstore cluster replace c:1."),
+    (r#"{"state":"down","cause":"unresolved","cause_at":"c:1"}"#, "c:1 is not found by its name: check -peers"),
+    (r#"{"state":"mismatch","cause":"certificate","cause_at":"c:1"}"#, "by an authority in TLS_CA_FILE."),
+    (r#"{"state":"mismatch","cause":"topology","cause_at":"c:1"}"#, "start all members with the same -peers"),
+    (r#"{"state":"mismatch","cause":"tls_mode","cause_at":"c:1"}"#, "set TLS_MODE=offer"),
+    (r#"{"state":"down","cause":"other_directory","cause_at":"c:1"}"#, "run kvstore cluster replace c:1."),
+    (r#"{"state":"down","cause":"other_directory","cause_at":"c:1","role":"joining"}"#, "c:1 is down"),
+    (r#"{"state":"mismatch","cause":"old_directory","cause_at":"a:1"}"#, "a:1 runs on an old copy of its data directory"),
+    (r#"{"state":"mismatch","cause":"shared_directory","cause_at":"c:1"}"#, "give each its own."),
+    (r#"{"state":"mismatch","why":"cluster secret"}"#, "refuse each other (cluster secret)"),
     (r#"{"state":"mismatch","why":"<img src=x>"}"#, "c:1 and a:1 refuse each other (<img src=x>)"),
     (r#"{"status":"clock_skew","clock_offset_ms":-700}"#, "The clock of c:1 is 700 ms behind, so it takes no writes"),
     (r#"{"clock_offset_ms":200}"#, "is 200 ms ahead: check NTP."),
@@ -181,6 +235,8 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
     (r#"{"overloaded":["get","scan"]}"#, "c:1 refuses requests for overload (get, scan): send fewer"),
+    (r#"{"connection_warning":"new clients are refused"}"#, "On c:1, new clients are refused."),
+    (r#"{"prefixes_full":0,"fullest_prefix_percent":93}"#, "A prefix uses 93 % of its max-size"),
     (r#"{"disk_saturated":1}"#, "Requests wait for the disk of c:1 most of the time: a faster disk"),
     (r#"{"disk_saturated":1,"disk_saturated_by_reads":1}"#, "most of the time: more memory would help"),
     (r#"{"cores_waiting":1,"core_cpu_wait_percent":40}"#, "CPU is short on c:1, where a core waits for a CPU 40 % of the time"),

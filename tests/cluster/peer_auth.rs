@@ -144,6 +144,7 @@ fn a_peer_with_other_virtual_nodes_is_rejected() {
     let nodes = pair(dir.path(), who(a, &[]), who(b, &more));
     for node in &nodes {
         wait_for_log(node, &format!("topology differs in vnodes: localhost:{b} has 128, localhost:{a} has 10"));
+        super::cluster_status::wait_for_cause(node, "topology");
     }
     assert_both_wait(&nodes);
     // A node that disagrees with most of the others is not ready, so that nobody asks it.
@@ -226,6 +227,7 @@ fn a_peer_on_a_cloned_data_directory_is_rejected() {
     for node in &nodes {
         wait_for_log(node, "are one node, ");
         wait_for_log(node, "its data directory was copied");
+        super::cluster_status::wait_for_cause(node, "shared_directory");
     }
     assert_both_wait(&nodes);
 }

@@ -60,6 +60,7 @@ fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
     let plain = start(dir.path(), &authority, "off", ports[1], &flags);
     wait_for_log(&strict, "it speaks plain HTTP, not TLS");
     wait_for_log(&plain, "this port speaks TLS");
+    super::cluster_status::wait_for_cause(&plain, "tls_mode");
 }
 
 #[test]
@@ -72,6 +73,7 @@ fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
     let one = start(dir.path(), &authority, "offer", ports[0], &flags);
     let other = start(dir.path(), &Authority::new(), "offer", ports[1], &flags);
     wait_for_log(&one, "the certificate is not signed by an authority in TLS_CA_FILE");
+    super::cluster_status::wait_for_cause(&one, "certificate");
     assert!(run(&one, &format!("put -w 2 -url {} a b", one.port)).is_err());
     authority.issue(&other.cwd, "localhost", 4000);
     wait_for_health(&one, 200, "ok");

@@ -261,7 +261,7 @@ fn limits_of_keys_and_values() {
         assert_eq!(node.request("POST /put", "", body).status, status);
     }
     assert_eq!(node.request(&format!("GET /get?key={key}k"), "", "").status, 400);
-    assert_eq!(node.request(&format!("GET /get?key={}", "k".repeat(20_000)), "", "").status, 414);
+    assert_eq!(node.request(&format!("GET /get?key={}", "k".repeat(26_000)), "", "").status, 414);
     let fields = format!("X-Long: {}\r\n", "x".repeat(33_000));
     assert_eq!(node.request("GET /health", &fields, "").status, 431);
     // A body announced as too large is refused before it is sent.

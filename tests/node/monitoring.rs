@@ -224,7 +224,7 @@ fn refusals() -> Vec<(String, String, Value)> {
         ("PUT /kv/s/a", "Transfer-Encoding: chunked\r\n\r\nhush\r\n", json!({"key": "s/a", "status": 400})),
         ("PUT /kv/s/a", "Expect: more\r\n\r\n", json!({"route": "/kv/", "key": "s/a", "status": 417})),
         ("GET /get?key=s/a", &format!("Cookie: {long}\r\n\r\n"), json!({"key": "s/a", "status": 431})),
-        (&format!("GET /kv/{}", &long[..20_000]), "\r\n", json!({"route": "/kv/", "key": null})),
+        (&format!("GET /kv/{}", &long[..26_000]), "\r\n", json!({"route": "/kv/", "key": null})),
         ("PUT /kv/s/a?ttl=x", "Content-Length: 99000\r\n\r\n", json!({"key": "s/a", "body_bytes": 99_000, "status": 400})),
         ("GET /scan?prefix=s/&limit=0", "\r\n", json!({"route": "/scan", "prefix": "s/", "status": 400})),
         ("GET /kv/s/a", "Origin: http://other.example\r\n\r\n", json!({"route": "/kv/", "key": "s/a", "status": 403})),

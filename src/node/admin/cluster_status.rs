@@ -136,11 +136,14 @@ impl ClusterStatusQuery {
                 _ => "member",
             };
             let round_trip = self.latencies.get(node.index()).and_then(|latency| latency.round_trip);
+            let (cause, cause_at) = cluster.peers.link_cause(node).unzip();
             let seen = json!({
                 "name": member.name,
                 "role": role,
                 "state": if is_me(node) { "up" } else { view.of(node).as_str() },
                 "why": cluster.peers.last_error(node),
+                "cause": cause,
+                "cause_at": cause_at.map(|node| member_table.name(node)),
                 "zone": member.zone,
                 "latency_us": round_trip.map(|time| time.as_micros() as u64),
                 "copies": placement.slices_of(node).len(),
@@ -154,6 +157,7 @@ impl ClusterStatusQuery {
             "epoch": epoch.number,
             "me": config.own_name(),
             "not_member": member_table.exclusion_reason(),
+            "not_member_cause": member_table.exclusion_cause().filter(|_| member_table.role != Role::Waiting),
             "n": cluster.members.replication_factor(),
             "w": cluster.members.quorums.0,
             "r": cluster.members.quorums.1,

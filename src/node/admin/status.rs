@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::base::histogram::LatencyHistogram;
 use crate::base::units::parse_size;
 use crate::node::messages::status::NodeStatus;
+use crate::node::shared::connection_limit::ConnectionLimit;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::metrics::JSON_NAMES;
 use crate::node::shared::settings_report::SettingsReport;
@@ -57,6 +58,10 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         let latency_us = status.sum.latency_of(*node).slow?.as_micros() as u64;
         Some(json!({"name": name, "latency_us": latency_us}))
     });
+    // Only numbers are reported, because a token for one prefix may read them, and must not learn of other prefixes.
+    let limits = &status.sum.prefixes;
+    let prefixes_full = limits.iter().filter(|usage| usage.used_bytes > usage.max_bytes).count();
+    let fullest_prefix = limits.iter().map(|usage| usage.used_bytes.saturating_mul(100) / usage.max_bytes).max();
     let mut report = json!({
         "status": status.state_name(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -72,6 +77,9 @@ pub(super) fn status_report(status: &NodeStatus, settings: &SettingsReport) -> V
         "scan_times": times_report(scans),
         "slow_peers": slow_peers.collect::<Value>(),
         "overloaded": status.sum.overloaded,
+        "connection_warning": status.sum.connection_limit.map(ConnectionLimit::warning),
+        "prefixes_full": prefixes_full,
+        "fullest_prefix_percent": fullest_prefix,
         "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
         "tombstone_note": status.tombstone_note(),

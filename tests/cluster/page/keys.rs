@@ -15,6 +15,12 @@ use crate::three_nodes::wait_until;
 
 const PREFIX_TOKEN: &str = "a-token-for-two-prefixes";
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
+/// A script that holds back the page's puts until `deliver` is called.
+const DELAY_PUTS: &str = "{
+    const real = fetch;
+    const delay = new Promise(done => deliver = done);
+    fetch = async (url, options) => (url.startsWith('put') && await delay, real(url, options));
+}";
 
 /// A user of the page, who can also reach the node directly.
 struct User {
@@ -132,6 +138,10 @@ impl User {
         self.press("Enter");
     }
 
+    fn offers_history_of(&mut self, key: &str) {
+        self.sees("#deleted:not([hidden])", &format!("History of the key {key}"));
+    }
+
     /// Opens a key, given as the page shows it.
     fn open(&mut self, key: &str) {
         self.list(key);
@@ -246,7 +256,7 @@ fn an_earlier_value_is_put_back(user: &mut User) {
     user.list("pa*");
     user.sees("#listed", "no wildcards");
     user.list("past");
-    user.sees("#deleted", "History of the key past");
+    user.offers_history_of("past");
     user.on("#deleted", "click()");
     user.sees("#changes", "deleted");
     user.click("#older", "ends with the oldest write");
@@ -322,16 +332,22 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
 }
 
 fn an_expired_value_is_not_put_back(user: &mut User) {
-    user.store("lease", b"expires in a day");
+    user.post("/put?ttl=15s", r#"{"key":"lease","value":"expires soon"}"#);
+    user.post("/put?ttl=15s", r#"{"key":"timer","value":"expires just after it"}"#);
     user.post("/put", r#"{"key":"lease","value":"permanent"}"#);
     // Only the node's clock counts, so the value is still offered.
     user.shift_clock(2);
     user.open("lease");
     user.click("#history", "oldest write");
     user.sees("#changes li:last-child", "· expires ");
-    // Now the time passes while the list is shown.
-    user.shift_clock(2);
-    user.click(".put-back", "has expired or is about to");
+    user.browser.run(DELAY_PUTS);
+    user.click(".put-back", "Writing");
+    wait_until("the value has expired", || {
+        let row = user.row("timer");
+        (row["rows"] == 0).then_some(()).ok_or(row.to_string())
+    });
+    user.browser.run("deliver()");
+    user.sees("#outcome", "has expired or is about to");
     assert_eq!(user.row("lease")["value"], "permanent");
 }
 
@@ -366,13 +382,17 @@ fn history_has_local_times_and_reaches_every_deleted_key(user: &mut User) {
     let local = user.browser.run(&format!("new Date({}).toLocaleString()", writes[0]["time"]));
     user.list("level/");
     user.sees("#entries", "below");
-    assert_eq!(user.on("#deleted", "hidden"), false);
+    user.offers_history_of("level/");
     user.click("#deleted", "The list ends with the oldest write that history has kept.");
     assert_eq!(user.on("#changes small", "textContent.split(' · ')[0]"), local);
     user.click("#current", "This key has no value.");
-    user.list("never");
-    user.sees("#deleted", "History of the key never");
-    user.click("#deleted", "History has no writes of this key.");
+    user.store("never/below", b"v");
+    user.list("never/");
+    let answers = "performance.getEntriesByType('resource').map(it => it.name).join()";
+    user.browser.wait_for_text(answers, "history?key=never%2F");
+    user.browser.run("location.hash = 'key=never/&view=history'");
+    user.sees("#outcome", "History has no writes of this key.");
+    assert_eq!(user.on("#deleted", "hidden"), true);
 }
 
 #[test]
@@ -385,7 +405,7 @@ fn history_shows_what_was_written_and_destroys_nothing() {
     earlier_values_can_be_told_apart(user, &dir.path().join("downloads"));
     history_has_local_times_and_reaches_every_deleted_key(user);
     an_expired_value_is_not_put_back(user);
-    user.browser.complaints.retain(|complaint| !complaint.contains("status of 40"));
+    user.browser.complaints.retain(|complaint| !complaint.contains("status of 4"));
     assert_eq!(user.browser.complaints, [""; 0]);
 }
 
@@ -401,12 +421,13 @@ fn a_key_has_a_link_that_reload_and_back_follow(user: &mut User) {
     user.on("#entries button", "click()");
     user.sees("#editor h3", key);
     let link = user.browser.run("location.hash");
-    assert_eq!(link, "#prefix=a/b/&key=a/b/c+%26%23%2B%25%C3%A9");
+    assert_eq!(link, "#key=a/b/c+%26%23%2B%25%C3%A9");
 
     user.browser.call("Page.reload", json!({}));
     user.sees("#sentence", "This node needs a token");
     user.log_in(TOKEN);
     user.sees("#editor h3", key);
+    user.sees("#entries", "c &");
     user.browser.run("history.go(-2)");
     user.sees("#entries", "b/ prefix");
     assert_eq!(user.on("#editor", "textContent"), "");
@@ -441,15 +462,63 @@ fn a_draft_outlasts_back_and_a_change_of_token(user: &mut User) {
     assert_eq!(user.on("#name", "value"), "draft/new");
 }
 
+fn a_read_token_cannot_save_a_draft_but_keeps_it(user: &mut User) {
+    user.on("#logout", "click()");
+    user.log_in(READ_TOKEN);
+    user.sees("#outcome", "This token may only read.");
+    assert_eq!(user.on("#save", "checkVisibility()"), false);
+    assert_no_overflow(&mut user.browser);
+    user.on("#logout", "click()");
+    user.log_in(TOKEN);
+    user.sees("#save:not([hidden])", "Create");
+    user.on("#name", "focus()");
+    user.press("Enter");
+    user.sees("#outcome", "Created.");
+    assert_eq!(user.row("draft/new")["value"], "");
+}
+
+fn a_level_with_the_longest_prefix_has_a_next_page(user: &mut User) {
+    let prefix = format!("{}/", "é".repeat(2046));
+    let items: Vec<_> = (0..51).map(|n| json!({"key": format!("{prefix}{n:02}"), "value": "v"})).collect();
+    user.post("/batch", &json!({"items": items}).to_string());
+    user.list(&prefix);
+    user.is_at("00 1 B");
+    user.on("#next", "click()");
+    user.sees("#entries", "50 1 B");
+}
+
 #[test]
 #[ignore = "long run"]
-fn the_place_and_the_draft_are_not_lost() {
+fn a_page_from_the_back_forward_cache_asks_for_the_token_again() {
     let dir = scratch();
     let Some(user) = &mut User::start(dir.path(), &[]) else {
         return;
     };
+    user.store("k", b"v");
+    user.open("k");
+    user.browser.run("addEventListener('pageshow', event => origin_of_page = event.persisted ? 'cache' : 'node')");
+    user.browser.open(user.node.port, "/health");
+    user.browser.wait_for_text("location.pathname", "/health");
+    user.browser.run("history.back()");
+    user.browser.wait_for_text("window.origin_of_page", "cache");
+    user.sees("#sentence", "This node needs a token");
+    assert_eq!(user.on("#browser", "textContent"), "");
+    assert_eq!(user.browser.run("import('./ui/helpers.js').then(it => it.token)"), "");
+    user.log_in(TOKEN);
+    user.sees("#editor h3", "k");
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_place_and_the_draft_are_not_lost() {
+    let dir = scratch();
+    let Some(user) = &mut User::start(dir.path(), &[("CLIENT_READ_TOKEN", READ_TOKEN)]) else {
+        return;
+    };
     a_key_has_a_link_that_reload_and_back_follow(user);
     a_draft_outlasts_back_and_a_change_of_token(user);
+    a_read_token_cannot_save_a_draft_but_keeps_it(user);
+    a_level_with_the_longest_prefix_has_a_next_page(user);
     user.browser.complaints.retain(|complaint| !complaint.contains("status of 4"));
     assert_eq!(user.browser.complaints, [""; 0]);
 }

@@ -7,9 +7,13 @@ use crate::node::shared::counters::Snapshot;
 const KEY_BYTES_SHOWN: usize = 100;
 const PREFIXES_SHOWN: usize = 10;
 
-/// The error that a request reaches beyond the prefixes of its token, with the message for the client.
+/// The error that a request reaches beyond the prefixes of its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct OutsideScope(pub String);
+pub(crate) struct OutsideScope {
+    pub message: Box<str>,
+    /// All prefixes of the token.
+    pub prefixes: Box<[String]>,
+}
 
 /// The keys that begin with any of some prefixes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +53,10 @@ impl Scope {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        OutsideScope(format!(
+        let message = format!(
             "this token is limited to prefixes {shown:?}{more}, and {subject} is not inside one; nothing was done"
-        ))
+        );
+        OutsideScope { message: message.into(), prefixes: self.prefixes.as_slice().into() }
     }
 
     fn contains_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> bool {

@@ -442,7 +442,7 @@ impl Conn {
     /// must be transferred to become a link.
     fn accept_peer(&mut self, context: &mut Context<'_>, options: ResponseOptions, fields: &[u8], rest: &[u8]) -> bool {
         if !self.responder.is_drained() || !context.out.bytes.is_empty() {
-            let reason = "requests came before the upgrade".to_owned();
+            let reason = "requests came before the upgrade".into();
             let error = HandshakeRejection::Mismatch(reason).into();
             self.responder.refuse(context, options, &error);
             return false;

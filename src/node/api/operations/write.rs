@@ -32,6 +32,9 @@ pub(in crate::node::api) fn start(
     let admission = context.core.admission();
     let options = &request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
+    if options.until_ms.is_some_and(|until_ms| until_ms.get() < encoder.now_ms) {
+        return Err(ApiError::TooLate);
+    }
     if let Some(condition) = options.condition {
         return propose(context, request_id, request, condition);
     }

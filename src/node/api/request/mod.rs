@@ -501,7 +501,7 @@ fn wants_prometheus(request: &Request<'_>) -> Result<bool, ApiError> {
 
 /// Returns the write options in the head of a put, whose key and value are in the path or the body.
 fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
-    if request.query.is_none() && !request.is_conditional {
+    if request.query.is_none() && !request.is_conditional && !request.has_checked_fields {
         return Ok(WriteOptions::default());
     }
     let [consistency, replicas, ttl, ends, condition] = parameters(request, &routes::PUT_PARAMS)?;

@@ -14,6 +14,8 @@ pub(super) const TFSTATE_PATH: &[u8] = b"/tfstate/";
 pub(in crate::node::api) const MGET_PATH: &[u8] = b"/mget";
 
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
+/// The header field with the time at which a put must have arrived.
+pub(super) const UNTIL: &str = "X-KV-Until";
 
 /// One entry of the route table.
 pub(in crate::node::api) struct Route {
@@ -195,10 +197,10 @@ impl Route {
     pub(super) fn own_headers(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {
             (Target::Get | Target::Bytes | Target::TerraformState, Method::Get) => &["X-KV-After"],
-            (
-                Target::Put | Target::Delete | Target::Expire | Target::Bytes,
-                Method::Post | Method::Put | Method::Delete,
-            ) => &[IDEMPOTENCY_KEY],
+            (Target::Put | Target::Bytes, Method::Post | Method::Put) => &[IDEMPOTENCY_KEY, UNTIL],
+            (Target::Delete | Target::Expire | Target::Bytes, Method::Post | Method::Put | Method::Delete) => {
+                &[IDEMPOTENCY_KEY]
+            }
             (Target::Batch, Method::Post) => &[PREFIX_LENGTH_FIELD],
             _ => &[],
         }

@@ -22,7 +22,7 @@ fn decode_to_text(text: &str) -> String {
             Ok(Op::Node(op)) => format!("{op:?}"),
             Ok(Op::Data(op)) => format!("{op:?}")
                 .replace(
-                    ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], idempotency_key: None",
+                    ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], until_ms: None, idempotency_key: None",
                     "",
                 )
                 .replace(", tags: None", "")
@@ -383,6 +383,8 @@ fn one_of_our_headers_is_refused_where_it_has_no_effect() {
         ("HEAD /kv/a", "X-KV-Aftr: 1", "400 this request takes no header X-KV-Aftr (did you mean X-KV-After?);"),
         ("POST /batch", "Idempotency-Key: a", "400 this request takes no header Idempotency-Key;"),
         ("HEAD /kv/a", "X-KV-After: 000000000000000a.00000002", "Get "),
+        ("PUT /kv/a", "X-KV-Until: soon", "400 X-KV-Until is one whole number"),
+        ("DELETE /kv/a", "X-KV-Until: 5", "400 this request takes no header X-KV-Until"),
         ("GET /kv/a", "X-Request-Id: 1", "Get "),
         ("GET /internal/peer", "X-KV-Later: 1", "Peer"),
     ] {

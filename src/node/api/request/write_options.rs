@@ -52,6 +52,8 @@ pub struct WriteOptions {
     pub keeps_expiry: bool,
     /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
     pub any_of: Vec<Version>,
+    /// The value of `X-KV-Until`. A put that arrives after this time is refused.
+    pub until_ms: Option<NonZeroU64>,
     /// The hash of the `Idempotency-Key`.
     pub idempotency_key: Option<u64>,
 }
@@ -83,6 +85,17 @@ pub(crate) fn parse_condition(text: &[u8]) -> Option<(Condition, bool)> {
 pub(crate) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
     let digits = str::from_utf8(text).ok().filter(|text| !text.starts_with('+'));
     digits?.parse().ok()
+}
+
+/// Returns the time in `X-KV-Until`, if the header fields have one.
+fn parse_until(head_fields: &[u8]) -> Result<Option<NonZeroU64>, ApiError> {
+    let mut times =
+        fields::values(head_fields, super::routes::UNTIL).map(|text| NonZeroU64::new(parse_expiry_time(text)?));
+    match (times.next(), times.next()) {
+        (None, _) => Ok(None),
+        (Some(Some(time_ms)), None) => Ok(Some(time_ms)),
+        _ => Err(ApiError::BadParameter("X-KV-Until is one whole number of milliseconds since 1970")),
+    }
 }
 
 /// Returns the expiry that `ttl` or `ends` requests. An `ends` of 0 means no expiry, because many languages send 0 for
@@ -139,6 +152,7 @@ impl WriteOptions {
             if_present: if_present == Some(true),
             keeps_expiry,
             any_of,
+            until_ms: if request.has_checked_fields { parse_until(request.fields)? } else { None },
             idempotency_key: None,
         })
     }
@@ -173,6 +187,7 @@ impl WriteOptions {
             if_present: self.if_present || body.if_present,
             keeps_expiry,
             any_of: self.any_of,
+            until_ms: self.until_ms,
             idempotency_key,
         })
     }

@@ -23,6 +23,7 @@ use crate::node::api::request::{etags, routes};
 use crate::node::api::ui;
 use crate::node::messages::outcome::Outcome;
 use crate::node::messages::status::{NodeStatus, StatusPurpose};
+use crate::node::peer::link::cause::Cause;
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
@@ -343,6 +344,8 @@ impl Encoder {
                 extra.extend(bad.challenge().map(|challenge| ("WWW-Authenticate", challenge.into())))
             }
             ApiError::RateLimited { seconds, .. } => extra.push(("Retry-After", seconds.to_string().into())),
+            ApiError::Peer(rejection) => extra.extend(rejection.cause().map(Cause::to_field)),
+            ApiError::Unencrypted => extra.push(Cause::TlsMode.to_field()),
             _ => {}
         }
         if problem.status == Status::UnsupportedMediaType {
@@ -483,6 +486,9 @@ fn json_error(error: &ApiError, problem: &Problem<'_>) -> Vec<u8> {
     }
     if let ApiError::Declined(declined) = error {
         put_rejected_items(&mut body, declined);
+    }
+    if let ApiError::OutsideScope(why) = error {
+        body.extend(format!(",\"prefixes\":{}", json!(why.prefixes)).bytes());
     }
     if let ApiError::PartialDeletion { deleted, .. } = error {
         body.extend(format!(",\"deleted\":{deleted}").bytes());

@@ -49,6 +49,8 @@ const AFTER: &str = "X-KV-After must be a version in the form of X-KV-Version";
 
 const UNMATCHED: &str = "the key has no value of the version that If-Match names";
 
+const TOO_LATE: &str = "the request has arrived after its X-KV-Until, and was not applied";
+
 const NO_WEBDAV: &str = "PROPFIND needs Depth: 0 and a path that ends in /; list keys with /scan";
 
 const NOT_LOCKED: &str = "the request has an ID, but the state is not locked; nothing was done";
@@ -79,6 +81,8 @@ pub(crate) enum ApiError {
     BadCondition(&'static str),
     /// The value does not meet the `If-Match` condition of a read.
     Unmatched,
+    /// A put has arrived after the time in its `X-KV-Until`.
+    TooLate,
     /// The range of a read has no byte of the value, which has this length.
     BeyondValue {
         length: usize,
@@ -481,9 +485,9 @@ fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
 
 fn describe_peer_rejection(why: &HandshakeRejection) -> (Status, &'static str, Cow<'_, str>) {
     match why {
-        HandshakeRejection::Mismatch(why) => (Status::Forbidden, "not_a_peer", why.as_str().into()),
-        HandshakeRejection::TryLater(why) => (Status::ServiceUnavailable, "not_member", why.as_str().into()),
-        HandshakeRejection::WrongIdentity(why) => (WRONG_IDENTITY_STATUS, "other_directory", why.as_str().into()),
+        HandshakeRejection::Mismatch(why) => (Status::Forbidden, "not_a_peer", why.text.as_str().into()),
+        HandshakeRejection::TryLater(why) => (Status::ServiceUnavailable, "not_member", why.text.as_str().into()),
+        HandshakeRejection::WrongIdentity(why) => (WRONG_IDENTITY_STATUS, "other_directory", why.text.as_str().into()),
     }
 }
 
@@ -596,6 +600,7 @@ impl ApiError {
             ApiError::Conditional => describe_unsupported_condition(),
             ApiError::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
             ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
+            ApiError::TooLate => (Status::PreconditionFailed, "too_late", TOO_LATE.into()),
             ApiError::BeyondValue { length } => describe_beyond_value(*length),
             ApiError::NoWebDav => (Status::NotImplemented, "no_webdav", NO_WEBDAV.into()),
             ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
@@ -608,7 +613,7 @@ impl ApiError {
             ApiError::CrossSite => (Status::Forbidden, "cross_site", CROSS_SITE.into()),
             ApiError::NoOrigin => (Status::Forbidden, "cross_site", NO_ORIGIN.into()),
             ApiError::ForeignHost => (misdirected, "foreign_host", FOREIGN_HOST.into()),
-            ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
+            ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (*why.message).into()),
             ApiError::Token(bad) => bad.describe(),
             ApiError::QuotaExceeded(usage) => describe_quota(usage),
             ApiError::RateLimited { per_second, .. } => describe_rate(*per_second),

@@ -127,7 +127,9 @@ export class Editor {
     this.element.oninput = () => say(this.#message);
     this.element.onkeydown = (event) => {
       if (event.key === "Escape" && !event.isComposing) this.#close();
-      if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#form.querySelector("#save")?.click();
+      // Enter submits from a one-line field, unless it is still held down on the button that has opened the form.
+      const submits = event.ctrlKey || event.metaKey || (this.#inputs.includes(event.target) && !event.repeat);
+      if (event.key === "Enter" && submits && !event.isComposing) this.#form.querySelector("#save:not([hidden])")?.click();
     };
   }
 
@@ -137,6 +139,13 @@ export class Editor {
    */
   attach({ mayWrite, onWrite, onView, onClose }) {
     Object.assign(this, { mayWrite, onWrite, onView, onClose });
+    if (this.hasDraft()) mayWrite.then((may) => mayWrite === this.mayWrite && this.#fitDraftTo(may));
+  }
+
+  /** Shows a draft, which was typed under an earlier token, with the rights of the current one. */
+  #fitDraftTo(mayWrite) {
+    for (const it of this.#form.querySelectorAll("#save, #delete")) it.hidden = !mayWrite;
+    say(this.#message, mayWrite ? "" : "This token may only read. Your text is kept if you change the token.", "note");
   }
 
   hasDraft() {
@@ -189,7 +198,8 @@ export class Editor {
     } catch (error) {
       if (view !== this.#views) return;
       this.#show([heading(key)], ways);
-      say(this.#message, `${outcome} ${error.code === "not_found" ? "This key has no value." : error.message}`, "bad");
+      const problem = error.code === "not_found" ? "This key has no value." : error.message;
+      say(this.#message, `${outcome} ${problem} ${error.warning ?? ""}`.trim(), error.warning ? "warn" : "bad");
     }
   }
 

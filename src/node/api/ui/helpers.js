@@ -73,9 +73,12 @@ export const show = (id, ...children) => patch(byId(id), el("div", {}, ...childr
 // ---- Requests
 
 export let token = "";
+/** Counts the changes of the token, so that a script can notice one without keeping a copy. */
+export let tokenNumber = 0;
 
 export function setToken(entered) {
   token = entered;
+  tokenNumber++;
 }
 
 export const send = (url, options) => fetch(url, {

@@ -3,15 +3,18 @@
 import { Editor, button, input, labelled, say } from "./editor.js";
 import { byId, el, size, small } from "./helpers.js";
 import { parseKey, showKey } from "./notation.js";
-import { allowedPrefixes, listLevel, mayWrite } from "./requests.js";
+import { hasHistory, listLevel, mayWrite } from "./requests.js";
 
 /** Splits a prefix after each delimiter, and drops the rest: "a/b/c" gives "a/" and "b/". */
 const levelsOf = (prefix, delimiter) => (delimiter ? prefix.split(delimiter).slice(0, -1).map((it) => it + delimiter) : []);
 
+/** Returns the prefix that is listed if the URL names none: the level of the open key, or else the root. */
+const defaultPrefix = (key, delimiter) => levelsOf(key ?? "", delimiter).join("");
+
 /** Returns the fragment of the URL for a place and a view. A fragment is never sent, so no key gets into a log. */
 function fragmentOf({ prefix, delimiter }, { key, history }) {
   const fields = new URLSearchParams();
-  if (prefix) fields.set("prefix", prefix);
+  if (prefix !== defaultPrefix(key, delimiter)) fields.set("prefix", prefix);
   if (delimiter !== "/") fields.set("delimiter", delimiter);
   if (key) fields.set("key", key);
   if (history) fields.set("view", "history");
@@ -21,8 +24,9 @@ function fragmentOf({ prefix, delimiter }, { key, history }) {
 /** Returns the place and the view that the URL names. The pages of a list are kept in the tab's history instead. */
 function readLocation() {
   const fields = new URLSearchParams(location.hash.slice(1));
-  const place = { prefix: fields.get("prefix") ?? "", delimiter: fields.get("delimiter") ?? "/", cursors: history.state ?? [] };
   const key = fields.get("key");
+  const delimiter = fields.get("delimiter") ?? "/";
+  const place = { prefix: fields.get("prefix") ?? defaultPrefix(key, delimiter), delimiter, cursors: history.state ?? [] };
   if (!key) return { place, view: {} };
   return { place, view: fields.get("view") === "history" ? { key, history: true } : { key } };
 }
@@ -138,13 +142,17 @@ class KeyBrowser {
   }
 
   /** A deleted key is in no list, so its name is typed as the prefix. It may also be the name of a level. */
-  #offerHistory({ prefix, cursors }, { entries }) {
-    const isUnlisted = prefix && entries && !cursors.length && entries[0]?.key !== prefix;
-    Object.assign(this.#deleted, { hidden: !isUnlisted, value: prefix, textContent: `History of the key ${showKey(prefix)}` });
+  async #offerHistory(place, { entries, warning }) {
+    const { prefix, cursors } = place;
+    this.#deleted.hidden = true;
+    // History needs a majority, which is lacking if the list has a warning.
+    const isUnlisted = prefix && entries && !warning && !cursors.length && entries[0]?.key !== prefix;
+    if (!isUnlisted || !(await hasHistory(prefix)) || place !== this.#place) return;
+    Object.assign(this.#deleted, { hidden: false, value: prefix, textContent: `History of the key ${showKey(prefix)}` });
   }
 
   #showError(error) {
-    const prefixes = allowedPrefixes(error);
+    const prefixes = error.prefixes ?? [];
     this.#showEntries(prefixes.map((prefix) => ({ prefix })), "");
     if (prefixes.length) say(this.#message, "This token is limited to prefixes: choose or type one.", "note");
     else say(this.#message, error.message, "bad");

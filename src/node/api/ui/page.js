@@ -18,6 +18,7 @@ const CERTIFICATE_SECONDS_MIN = 14 * DAY_SECONDS;
 const CLOCK_MS_MAX = 100;
 const BACKLOG_PER_SHARD_MAX = 12;
 const DISK_FREE_MIN = 0.15;
+const PREFIX_FILLING_PERCENT = 90;
 /** The severities of findings, the worst first. */
 const TONES = ["bad", "warn", "note", "good"];
 /** The kinds of reads, each with the field of its latency histogram. */
@@ -95,28 +96,28 @@ function readsByLatency(rates) {
 
 const code = (text) => el("code", {}, text);
 
-/** Maps the reason that a node gives for having no link to a peer to the advice that follows the peer's name. */
-const REMEDIES = [
-  [/cluster secret/, () => ["and this node do not share a secret: give all members the same ", code("CLUSTER_SECRET")]],
-  [/topology differs/, () => ["and this node disagree on the ring: start all members with the same ", code("-peers"), ", N, virtual nodes and zones"]],
-  [/was copied/, () => ["runs on the same data directory as another member, or on a copy: give each its own"]],
-  [/certificate/, () => ["and this node do not agree on a certificate: each needs a valid one for its name, by an authority in ", code("TLS_CA_FILE")]],
-  [/speaks (TLS|plain)/, () => ["and this node do not both speak TLS: set ", code("TLS_MODE=offer"), " until all members have it"]],
-  [/lookup address/, () => ["is not found by its name: check ", code("-peers"), " and the resolver"]],
-];
+const replaceCommand = (name) => code(`kvstore cluster replace ${name}`);
+
+/** Maps the code for why a member has no link to a sentence about the node at which the cause lies. */
+const REMEDIES = {
+  unresolved: (name) => [`${name} is not found by its name: check `, code("-peers"), " and the resolver."],
+  tls_mode: (name) => [`${name} and this node do not both speak TLS: set `, code("TLS_MODE=offer"), " until all members have it."],
+  certificate: (name) => [`${name} and this node do not agree on a certificate: each needs a valid one for its name, by an authority in `, code("TLS_CA_FILE"), "."],
+  secret: (name) => [`${name} and this node do not share a secret: give all members the same `, code("CLUSTER_SECRET"), "."],
+  topology: (name) => [`${name} and this node disagree on the ring: start all members with the same `, code("-peers"), ", N, virtual nodes and zones."],
+  other_directory: (name) => [`${name} has a new or another data directory: correct its `, code("-dir"), " or, if its disk is lost, give up the writes that only it had and run ", replaceCommand(name), "."],
+  old_directory: (name) => [`${name} runs on an old copy of its data directory: keep that copy and, only if the others serve without it, start it with an empty `, code("-dir"), " and run ", replaceCommand(name), "."],
+  shared_directory: (name) => [`${name} runs on the same data directory as another member, or on a copy: give each its own.`],
+};
 
 function ofLink(member, cluster) {
-  const { name, state, why } = member;
+  const { name, role, state, why, cause } = member;
   if (state === "suspect") return ["warn", `${name} is slow to answer: if that lasts, check its load and the network.`];
   if (!isAway(member)) return undefined;
-  // The reason names the node with the new data directory, which may be at either end of the link.
-  const stranger = why.match(/(\S+) has a new or another data directory/)?.[1];
-  if (stranger) {
-    const command = code(`kvstore cluster replace ${stranger}`);
-    return ["bad", `${stranger} has a new or another data directory: correct its `, code("-dir"), " or, if its disk is lost, give up the writes that only it had and run ", command, "."];
-  }
-  const remedy = REMEDIES.find(([words]) => words.test(why))?.[1]();
-  if (remedy) return [state === "mismatch" ? "bad" : "warn", `${name} `, ...remedy, "."];
+  // A joining node takes itself for no member until it has heard of the change.
+  if (state === "down" && role === "joining" && cause === "other_directory") return undefined;
+  const remedy = REMEDIES[cause]?.(member.cause_at);
+  if (remedy) return [cause === "unresolved" ? "warn" : "bad", ...remedy];
   return state === "mismatch" && ["bad", `${name} and ${cluster.me} refuse each other (${why}): see the log of both.`];
 }
 
@@ -232,6 +233,7 @@ function* ofMember(member, cluster) {
   if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or free disk space, but do not remove files from its data directory.`];
   if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or free disk space before puts are refused.`];
   if (member.overloaded?.length) yield ["warn", `${name} refuses requests for overload (${member.overloaded.join(", ")}): send fewer, add capacity, or give the clients a longer timeout.`];
+  if (member.connection_warning) yield ["warn", `On ${name}, ${member.connection_warning}.`];
   if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name} most of the time: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
     yield cluster.n > 1
@@ -255,6 +257,15 @@ function* ofMember(member, cluster) {
   }
   if (status === "ok" && tracks.get(member.name)?.rates?.errors > 0) yield ["warn", `${name} answers some requests with errors: see its `, code("node.log"), "."];
   if (owes(member) && !cluster.change) yield ["note", `${name} is sending writes that others have missed: wait for that before you stop a member.`];
+}
+
+/** Reports the prefixes that are over their size limit or near it. Each member reports their sizes in the whole cluster. */
+function* ofSizeLimits(members) {
+  const [full, fullest] = ["prefixes_full", "fullest_prefix_percent"].map((name) => Math.max(0, ...members.map((it) => it[name] ?? 0)));
+  const remedy = ["see ", code("kvstore du"), ", and delete keys or raise the limit."];
+  const what = full > 1 ? `${full} prefixes are over their ` : "A prefix is over its ";
+  if (full) yield ["bad", what, code("max-size"), ", so puts there are refused: ", ...remedy];
+  else if (fullest >= PREFIX_FILLING_PERCENT) yield ["warn", `A prefix uses ${share(fullest)} of its `, code("max-size"), ": ", ...remedy];
 }
 
 /** Reports why the node that serves this page does not purge tombstones normally. */
@@ -297,13 +308,15 @@ function* ofDifferences(members) {
 function findings(cluster) {
   const { members, change } = cluster;
   // A node that is not a member has only outdated information about the others, or none.
+  const ownRemedy = REMEDIES[cluster.not_member_cause]?.(cluster.me);
+  if (ownRemedy) return [["bad", ...ownRemedy]];
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
   const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
-  all.push(...ofDifferences(fresh));
+  all.push(...ofSizeLimits(fresh), ...ofDifferences(fresh));
   const mute = members.filter((it) => isUp(it) && !isFresh(it)).map(nameOf);
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: if that lasts, check the load and the network.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
@@ -530,12 +543,14 @@ async function ask() {
   }
 }
 
-/** Shows the login form. Polling stops until a token is entered. */
+/** Forgets the token and what it has shown, and asks for one. Polling stops until it is entered. */
 function lock(isWrong) {
+  clearTimeout(timer);
+  asked++;
   setToken("");
   [tracks, history, lastAnswer] = [new Map(), [], undefined];
   for (const id of ["facts", "browser", "cluster", "top"]) show(id);
-  byId("keys").hidden = true;
+  byId("keys").hidden = byId("logout").hidden = true;
   const words = isWrong ? "The node does not know this token" : "This node needs a token";
   const request = [isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."];
   tell(keyBrowser?.hasDraft() ? [request, ["note", "Your unsaved text is kept."]] : [request], "Token needed");
@@ -551,6 +566,7 @@ async function refresh() {
   if (isLocked) return lock(token !== "");
   timer = setTimeout(refresh, INTERVAL_MS);
   byId("login").hidden = true;
+  byId("logout").hidden = !token;
   byId("cluster").className = cluster ? "" : "stale";
   record(cluster ?? { members: [] });
   if (cluster) {
@@ -562,7 +578,7 @@ async function refresh() {
   } else {
     drawFailure(failure, lastAnswer);
   }
-  (await import("./top.js")).refresh(token);
+  (await import("./top.js")).refresh();
 }
 
 byId("login").addEventListener("submit", (event) => {
@@ -572,6 +588,12 @@ byId("login").addEventListener("submit", (event) => {
   // A token consists of printable ASCII, and fetch would refuse other characters.
   if (/^[ -~]+$/.test(token)) refresh();
   else lock(true);
+});
+byId("logout").addEventListener("click", () => lock(false));
+// A browser may keep a page that was left, with all its variables, and show it again on Back.
+addEventListener("pagehide", () => {
+  byId("token").value = "";
+  if (token) lock(false);
 });
 byId("keys").addEventListener("toggle", startKeyBrowser);
 addEventListener("hashchange", followLink);

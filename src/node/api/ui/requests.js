@@ -5,37 +5,40 @@ import { send } from "./helpers.js";
 const PAGE_ENTRIES = 50;
 /** The longest value must arrive within this time. */
 const TIMEOUT_MS = 30_000;
-/** A value must outlast the write that puts it back. This also covers the `Date` header's lack of milliseconds. */
+/** A value must outlast the write that puts it back. */
 const PUT_BACK_MARGIN_MS = 5000;
 
 /** How far the node's clock was ahead of the browser's at the last response. */
 let clockOffsetMs = 0;
 const nodeTime = () => Date.now() + clockOffsetMs;
 
-/** Resolves to a successful response, or throws an error with the node's `code` and the `status`. A body makes it a POST. */
-async function request(path, parameters, body) {
+/** Resolves to a successful response, or throws an error with the `status`, and the node's `code` and `prefixes`. A body makes it a POST. */
+async function request(path, parameters, body, headers) {
   const query = Object.entries(parameters).filter(([, it]) => it).map(([name, it]) => `${name}=${encodeURIComponent(it)}`);
-  const options = { headers: { Accept: "application/json" }, signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const options = { headers: { ...headers, Accept: "application/json" }, signal: AbortSignal.timeout(TIMEOUT_MS) };
   if (body) Object.assign(options, { method: "POST", body: JSON.stringify(body) });
   const response = await send(`${path}?${query.join("&")}`, options).catch(() => undefined);
   const date = Date.parse(response?.headers.get("Date"));
   if (date) clockOffsetMs = date - Date.now();
   if (response?.ok) return response;
-  const { error: code, message, outcome } = (await response?.json().catch(() => undefined)) ?? {};
+  const { error: code, message, outcome, prefixes } = (await response?.json().catch(() => undefined)) ?? {};
   const status = response?.status;
   const cause = status ? `The node answers ${status}${message ? `: ${message}` : ""}.` : "The node does not answer.";
   const isUnknown = body && outcome !== "not_applied" && !(status < 500);
-  throw Object.assign(new Error(isUnknown ? `${cause} The change may have been applied: read the key again.` : cause), { code, status });
+  throw Object.assign(new Error(isUnknown ? `${cause} The change may have been applied: read the key again.` : cause), { code, status, prefixes });
 }
 
-/** Reads from a majority, so that the page sees its own writes, or else from one replica with a `warning`. */
+/** Reads from a majority, so that the page sees its own writes, or else from one replica. The result or the error then has a `warning`. */
 async function read(path, parameters) {
   try {
     return { response: await request(path, { ...parameters, consistency: "quorum" }) };
   } catch (error) {
     if (!(error.status >= 500)) throw error;
     const warning = "No majority of the replicas answers, so this may be out of date.";
-    return { response: await request(path, { ...parameters, consistency: "one" }), warning };
+    const response = await request(path, { ...parameters, consistency: "one" }).catch((error) => {
+      throw error.code === "not_found" ? Object.assign(error, { warning }) : error;
+    });
+    return { response, warning };
   }
 }
 
@@ -50,13 +53,6 @@ async function pageOf(response) {
   const next = response.headers.get("X-KV-Cursor");
   if (!next && !lines.at(-1)?.end) throw new Error("The list is incomplete: a proxy must pass on X-KV-Cursor.");
   return { entries: lines.filter((it) => !it.end), next };
-}
-
-/** Returns the prefixes of the token that an `outside_prefix` error names, except those whose escapes are not JSON. */
-export function allowedPrefixes(error) {
-  const list = error.code === "outside_prefix" && error.message.match(/\[("([^"\\]|\\.)*"(, )?)+\]/)?.[0];
-  const quoted = (list || "").match(/"([^"\\]|\\.)*"/g) ?? [];
-  return quoted.filter((it) => !/\\[u0]/.test(it)).map((it) => JSON.parse(it));
 }
 
 export async function readKey(key) {
@@ -82,13 +78,18 @@ export async function listHistory(key, cursor) {
   return { entries: entries.map((it) => (it.deleted ? it : { ...it, bytes: bytesOf(it) })), next };
 }
 
+/** Resolves to true if history may have a write of the key. A page without entries proves nothing unless it is the last. */
+export const hasHistory = (key) => request("history", { key, limit: 1, format: "ndjson" }).then(pageOf).then(({ entries, next }) => entries.length > 0 || next !== null, () => false);
+
 export const hasExpired = ({ ends }) => ends <= nodeTime();
 
 /** Writes an entry of the history again with its expiry, if `newest` still describes the key. */
 export async function putBack(key, { bytes, ends }, newest) {
-  // A put whose expiry has passed deletes the key.
-  if (ends <= nodeTime() + PUT_BACK_MARGIN_MS) throw new Error("That value has expired or is about to, so nothing was written.");
+  // A put whose expiry has passed deletes the key. Only the node can rule that out, because the request may be delayed.
+  const headers = ends && { "X-KV-Until": ends - PUT_BACK_MARGIN_MS };
   // A tombstone may have been purged, so its version is no safe condition.
   const condition = newest.deleted || hasExpired(newest) ? "absent" : newest.version;
-  return request("put", { if: condition, ends, ttl: !ends && "none" }, { key, base64: base64(bytes) });
+  return request("put", { if: condition, ends, ttl: !ends && "none" }, { key, base64: base64(bytes) }, headers).catch((error) => {
+    throw error.code === "too_late" ? new Error("That value has expired or is about to, so nothing was written.") : error;
+  });
 }

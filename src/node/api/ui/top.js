@@ -1,13 +1,13 @@
 // The section of hot keys, key groups and busy clients, from GET /top. It is hidden if it is empty, or the token may not read it.
 
-import { byId, digits, el, listed, send, show, small } from "./helpers.js";
+import { byId, digits, el, listed, send, show, small, tokenNumber } from "./helpers.js";
 import { showKey } from "./notation.js";
 
 const ENTRIES_SHOWN = 10;
 const NAME_CHARACTERS_SHOWN = 120;
 
-/** The token that was refused. It is not sent again, because the node would log each refusal. */
-let refusedToken;
+/** The number of the token that was refused. It is not sent again, because the node would log each refusal. */
+let refusedNumber;
 let isWaiting = false;
 
 const shorten = (name) => ([...name].length > NAME_CHARACTERS_SHOWN ? `${[...name].slice(0, NAME_CHARACTERS_SHOWN).join("")}…` : name);
@@ -28,13 +28,14 @@ function section({ seconds, keys, groups = [], clients, missing }) {
       ranking("Client", clients, (it) => (it.name ? `${it.name} (${it.client})` : it.client), seconds)));
 }
 
-export async function refresh(token) {
-  if (isWaiting || token === refusedToken) return;
+export async function refresh() {
+  if (isWaiting || tokenNumber === refusedNumber || !byId("login").hidden) return;
+  const number = tokenNumber;
   isWaiting = true;
   const response = await send("top?cluster=true").catch(() => undefined);
   const top = response?.ok && (await response.json().catch(() => undefined));
   isWaiting = false;
-  if (response?.status === 403) refusedToken = token;
-  // The token may have been revoked meanwhile.
-  show("top", byId("login").hidden && top?.clients?.length > 0 && section(top));
+  if (response?.status === 403) refusedNumber = number;
+  // The token may have changed meanwhile.
+  show("top", number === tokenNumber && top?.clients?.length > 0 && section(top));
 }

@@ -1,6 +1,7 @@
 //! Pure. What this node reports about itself when it accepts a handshake, and the reasons for which it rejects one.
 //! `membership::handshake` makes the decision.
 
+use super::cause::{Cause, Reason};
 use crate::base::hash::partitioner::Partitioner;
 use crate::http::server::status::Status;
 
@@ -22,15 +23,22 @@ pub(crate) struct LocalIdentity {
     pub fields: String,
 }
 
-/// The reason why an inbound handshake is rejected. Each variant holds the text for the connecting node.
+/// The reason why an inbound handshake is rejected. It is sent to the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HandshakeRejection {
     /// The connecting node does not belong to this cluster, has different settings, or is too old.
-    Mismatch(String),
+    Mismatch(Reason),
     /// The connecting node has another data directory than the known one, or is not a member in the current epoch. The
     /// text says what to do.
-    WrongIdentity(String),
+    WrongIdentity(Reason),
     /// This node cannot accept the link now: it is not a member, may be rolled back, or does not yet know the epoch in
     /// which the connecting node is a member.
-    TryLater(String),
+    TryLater(Reason),
+}
+
+impl HandshakeRejection {
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        let (Self::Mismatch(why) | Self::WrongIdentity(why) | Self::TryLater(why)) = self;
+        why.cause
+    }
 }

@@ -11,6 +11,7 @@ use std::io;
 use std::time::Duration;
 
 use super::accept::WRONG_IDENTITY_STATUS;
+use super::cause::{Cause, Reason};
 use super::peers::Peers;
 use super::state::{Handshake, Link, LinkEvent, LinkId, LinkState, describe_refusal};
 use crate::base::hash::partitioner::Partitioner;
@@ -121,24 +122,32 @@ impl Peers {
         self.by_token.insert(token, link_id);
     }
 
-    /// Handles a handshake that the peer has rejected with this HTTP status and body.
-    fn on_handshake_rejected(&mut self, net: &mut Net, link_id: LinkId, status: u16, body: &[u8]) {
+    /// Handles a handshake that the peer has rejected with this HTTP status, cause and body.
+    fn on_handshake_rejected(
+        &mut self,
+        net: &mut Net,
+        link_id: LinkId,
+        status: u16,
+        cause: Option<Cause>,
+        body: &[u8],
+    ) {
         let why = describe_refusal(status, body);
         if self.member_table.epoch.number > 0 || status != Status::Forbidden.code() {
             self.epoch_mismatch.push(self.member_table.name(link_id.node).to_owned());
         }
+        let peer = &mut self.peers[link_id.node.index()];
         if status == Status::ServiceUnavailable.code() {
-            // The peer has too many connections at the moment, and has not validated this node.
+            // The peer cannot take a link at the moment, and has not validated this node. So an earlier cause stands.
+            peer.cause = cause.or(peer.cause);
             return self.drop_link(net, link_id, &why);
         }
-        let peer = &mut self.peers[link_id.node.index()];
         peer.has_other_member_list = why.contains(TOPOLOGY_MISMATCH_PREFIX);
         if peer.has_other_member_list {
             peer.may_have_rows_pending = Some(true);
         }
         peer.has_confirmed_list = body.trim_ascii_end().ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
         peer.rejects_our_identity |= status == WRONG_IDENTITY_STATUS.code();
-        self.on_mismatch(net, link_id, &why);
+        self.on_mismatch(net, link_id, Reason { cause, text: why });
     }
 
     /// Processes the handshake response in `bytes`. If it is valid, reports it as an event and returns its length.
@@ -159,13 +168,13 @@ impl Peers {
         };
         self.peers[link_id.node.index()].is_too_old = false;
         if head.status != 101 {
-            self.on_handshake_rejected(net, link_id, head.status, head.body);
+            self.on_handshake_rejected(net, link_id, head.status, Cause::from_fields(head.fields()), head.body);
             return None;
         }
         let answer = match HelloResponse::read(fields::pairs(head.fields())) {
             Ok(answer) => answer,
             Err(bad) => {
-                self.on_mismatch(net, link_id, &format!("bad answer to the handshake: {bad}"));
+                self.on_mismatch(net, link_id, format!("bad answer to the handshake: {bad}"));
                 return None;
             }
         };
@@ -175,14 +184,14 @@ impl Peers {
         let proofs = match accepted {
             Ok(proofs) => proofs.map(Box::new),
             Err(refusal) => {
-                self.on_mismatch(net, link_id, &refusal.to_string());
+                self.on_mismatch(net, link_id, refusal);
                 return None;
             }
         };
         // Nothing that an old member says is recorded, so it counts as one that is down.
         if let Err(why) = answer.hello.check_version() {
             self.peers[link_id.node.index()].is_too_old = true;
-            self.on_mismatch(net, link_id, &why);
+            self.on_mismatch(net, link_id, why);
             return None;
         }
         if answer.hello.epoch != self.member_table.epoch.number {
@@ -254,6 +263,7 @@ impl Peers {
         peer.rejects_our_identity = false;
         peer.has_failed_handshake = false;
         peer.last_error.clear();
+        peer.cause = None;
         let (from, to) = (usize::from(link_id.core), usize::from(core.min(cores - 1)));
         let mut obsolete = Vec::new();
         if peer.links.len() != usize::from(cores) {
@@ -282,11 +292,12 @@ impl Peers {
         LinkId { core: to as u16, ..link_id }
     }
 
-    /// Closes a link after a read error. A TLS failure during the handshake, such as a bad certificate or missing TLS,
-    /// is treated as a mismatch because it does not go away by itself.
-    pub(super) fn on_read_error(&mut self, net: &mut Net, link_id: LinkId, error: &io::Error) {
+    /// Closes a link after a socket error. A TLS failure during the handshake, such as a bad certificate or missing
+    /// TLS, is treated as a mismatch because it does not go away by itself.
+    pub(super) fn on_socket_error(&mut self, net: &mut Net, link_id: LinkId, error: &io::Error) {
         if is_tls_failure(error) && !self.link(link_id).is_open() {
-            self.on_mismatch(net, link_id, &error.to_string())
+            let cause = if error.kind() == io::ErrorKind::Unsupported { Cause::TlsMode } else { Cause::Certificate };
+            self.on_mismatch(net, link_id, cause.with_text(error.to_string()))
         } else {
             self.drop_link(net, link_id, &error.to_string())
         }
@@ -294,17 +305,19 @@ impl Peers {
 
     /// Closes a link whose handshake has failed for a lasting reason, logs the reason unless it is a repetition, and
     /// schedules a later attempt.
-    pub(in crate::node::peer) fn on_mismatch(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
+    pub(in crate::node::peer) fn on_mismatch(&mut self, net: &mut Net, link_id: LinkId, why: impl Into<Reason>) {
+        let Reason { cause, text: why } = why.into();
         let name = self.member_table.name(link_id.node);
         let peer = &mut self.peers[link_id.node.index()];
         let is_logged = std::mem::replace(&mut peer.mismatch, true) && peer.last_error == why;
         peer.has_failed_handshake = true;
+        peer.cause = cause;
         if !is_logged {
             let line = LogLine::Warn(format!("peer {name}: {why}"));
             self.log_lines(&[line]);
         }
         self.events.push_back(LinkEvent::Mismatch);
-        self.drop_link(net, link_id, why);
+        self.drop_link(net, link_id, &why);
         let at = self.rt.now() + MISMATCH_RETRY_DELAY;
         self.link(link_id).state = LinkState::Idle(Some(at));
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::cause::Cause;
 use super::peers::Peers;
 use super::state::Link;
 use crate::base::hash::partitioner::PlacementHash;
@@ -127,6 +128,17 @@ impl Peers {
     /// Returns the last error of a link to the member. It is empty once a link is open.
     pub(crate) fn last_error(&self, node: NodeId) -> &str {
         &self.peers[node.index()].last_error
+    }
+
+    /// Returns why the member has no link, if the cause has a code, and the node at which the cause lies.
+    pub(crate) fn link_cause(&self, node: NodeId) -> Option<(Cause, NodeId)> {
+        let peer = &self.peers[node.index()];
+        match peer.cause {
+            Some(cause) if peer.rejects_our_identity && cause.is_of_one_directory() => Some((cause, self.config.me)),
+            Some(cause) => Some((cause, node)),
+            None if node == self.config.me => None,
+            None => self.config.addresses.nth(peer.address, 0).is_none().then_some((Cause::Unresolved, node)),
+        }
     }
 
     /// Counts bytes that have been written to a link with this member.

@@ -346,7 +346,7 @@ impl Peers {
                 Ok(0) => self.drop_link(net, link_id, "it has closed the connection"),
                 Ok(count) => self.on_input(net, link_id, &buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => self.on_read_error(net, link_id, &error),
+                Err(error) => self.on_socket_error(net, link_id, &error),
             }
         }
     }
@@ -524,7 +524,7 @@ impl Peers {
         };
         let queued = link.out.len();
         if let Err(error) = link.out.send(net, token) {
-            return self.drop_link(net, link_id, &error.to_string());
+            return self.on_socket_error(net, link_id, &error);
         }
         let sent = queued - link.out.len();
         self.count_sent(link_id.node, sent);

@@ -3,6 +3,7 @@
 //! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
 //! is idle again.
 
+use super::cause::Cause;
 use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
 use crate::base::hash::partitioner::PlacementHash;
@@ -53,6 +54,8 @@ pub(in crate::node::peer) struct Peer {
     pub is_too_old: bool,
     /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
     pub last_error: String,
+    /// The cause of the last handshake that has failed for a lasting reason. It is cleared when a link opens.
+    pub cause: Option<Cause>,
     /// True if this node and the peer reject each other's handshakes, in either direction, because their settings
     /// differ.
     pub mismatch: bool,
@@ -214,6 +217,7 @@ impl Peer {
             protocol_version: 0,
             is_too_old: false,
             last_error: String::new(),
+            cause: None,
             mismatch: false,
             has_other_member_list: false,
             may_have_rows_pending: None,

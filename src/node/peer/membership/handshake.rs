@@ -7,6 +7,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::http::fields;
 use crate::node::messages::mesh::InboundPeer;
 use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::peer::link::cause::Reason;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::Handshake;
 use crate::node::shared::send_buffer::SendBuffer;
@@ -28,7 +29,7 @@ impl Membership {
     ) -> Result<(usize, InboundPeer), HandshakeRejection> {
         let request = HelloRequest::read(fields::pairs(request_fields));
         let HelloRequest { hello: theirs, purpose } =
-            request.map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
+            request.map_err(|bad| HandshakeRejection::Mismatch(bad.to_string().into()))?;
         // This check comes first, because a refusal of its identity or its topology could stop an old node serving.
         theirs.check_version().map_err(|why| self.reject_handshake(theirs.from, why))?;
         let identity = &peers.identity;
@@ -38,8 +39,7 @@ impl Membership {
         if purpose == Purpose::Rpc {
             mine.topology = theirs.topology;
             mine.partitioner = self.partitioner_for(peers, theirs.partitioner);
-            hello::check_compatible(&mine, &theirs)
-                .map_err(|mismatch| self.reject_handshake(theirs.from, mismatch.to_string()))?;
+            hello::check_compatible(&mine, &theirs).map_err(|mismatch| self.reject_handshake(theirs.from, mismatch))?;
         } else {
             self.check_link_allowed(peers, &mine, &theirs)?;
             // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
@@ -49,7 +49,7 @@ impl Membership {
                 || guard.may_lack_purged_tombstones(peers, theirs.purged_ms)
             {
                 let why = "it may run on an old copy of its data directory";
-                return Err(HandshakeRejection::TryLater(why.to_owned()));
+                return Err(HandshakeRejection::TryLater(why.into()));
             }
         }
         let context = HandshakeContext::of(&theirs, &mine);
@@ -94,23 +94,26 @@ impl Membership {
         if let Err(mismatch) = &settings_check
             && !matches!(mismatch.field, Field::Topology(_))
         {
-            return Err(self.reject_handshake(theirs.from, mismatch.to_string()));
+            return Err(self.reject_handshake(theirs.from, mismatch.clone()));
         }
-        if let Some(why) = member_table.exclusion_reason() {
-            return Err(HandshakeRejection::TryLater(why));
+        if let Some(text) = member_table.exclusion_reason() {
+            return Err(HandshakeRejection::TryLater(Reason { cause: member_table.exclusion_cause(), text }));
         }
         // An identity error takes precedence over a topology mismatch. A member that has lost both its disk and a
         // setting must learn about the disk, or it would serve.
         if let (Err(mismatch), Ok(())) = (settings_check, &identity_check) {
-            let majority_note = if self.serving.is_list_confirmed { hello::MAJORITY_LIST_SUFFIX } else { "" };
-            return Err(self.reject_handshake(theirs.from, format!("{mismatch}{majority_note}")));
+            let mut why = Reason::from(mismatch);
+            if self.serving.is_list_confirmed {
+                why.text.push_str(hello::MAJORITY_LIST_SUFFIX);
+            }
+            return Err(self.reject_handshake(theirs.from, why));
         }
         let is_member = member_table.find(theirs.from).is_some_and(|node| member_table.others.contains(&node));
-        let not_a_member = "it is not a member of this cluster".to_owned();
+        let not_a_member = Reason::from("it is not a member of this cluster");
         let why = match identity_check {
             Ok(()) if is_member => return Ok(()),
             _ if epoch > member_table.epoch.number && mine.topology == theirs.topology => {
-                return Err(HandshakeRejection::TryLater(format!("it has not heard of epoch {epoch} yet")));
+                return Err(HandshakeRejection::TryLater(format!("it has not heard of epoch {epoch} yet").into()));
             }
             _ if !is_member && member_table.epoch.number == 0 => {
                 return Err(self.reject_handshake(theirs.from, not_a_member));
@@ -122,9 +125,10 @@ impl Membership {
     }
 
     /// Logs the rejection of a handshake, at most once a minute, and returns it as a settings mismatch.
-    fn reject_handshake(&self, name: &str, why: String) -> HandshakeRejection {
+    fn reject_handshake(&self, name: &str, why: impl Into<Reason>) -> HandshakeRejection {
+        let why = why.into();
         let name: String = name.chars().take(64).collect();
-        let line = format!("peer {name} was turned away: {why}");
+        let line = format!("peer {name} was turned away: {}", why.text);
         self.logger.warn_once_a_minute(&line, &line);
         HandshakeRejection::Mismatch(why)
     }
@@ -138,7 +142,7 @@ impl Membership {
         let node_uuid = handshake.node_uuid;
         let epoch = handshake.epoch;
         if let Err(why) = self.known_members.validate(peers, &name, node_uuid, epoch) {
-            return peers.on_mismatch(net, link_id, &why);
+            return peers.on_mismatch(net, link_id, why);
         }
         self.known_members.meet(&name, node_uuid);
         if self.rollback_guard.check_handshake(peers, &name, handshake) {

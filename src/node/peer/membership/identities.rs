@@ -30,6 +30,7 @@ use crate::cluster::epoch::format_node_id;
 use crate::data_dir::members_file::FILE;
 use crate::data_dir::members_file::identities::Identities;
 use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
+use crate::node::peer::link::cause::{Cause, Reason};
 use crate::node::peer::link::peers::Peers;
 use crate::rt::mesh::Port;
 
@@ -57,27 +58,41 @@ impl KnownMembers {
 
     /// Checks whether the member called `name` may have the identity `node` and be in `epoch`. An epoch that is older
     /// than one that the member is known to have stored reveals a rolled-back directory.
-    pub(super) fn validate(&self, peers: &Peers, name: &str, node: u128, epoch: u64) -> Result<(), String> {
+    pub(super) fn validate(&self, peers: &Peers, name: &str, node: u128, epoch: u64) -> Result<(), Reason> {
         let me = peers.config.own_name();
         match peers.member_table.epoch.member(name) {
-            Some(member) if !member.matches_directory(&format_node_id(node)) => Err(format!(
+            Some(member) if !member.matches_directory(&format_node_id(node)) => Err(Cause::OtherDirectory.with_text(format!(
                 "{name} has a new or another data directory, {node:032x}; it is a member with {}; mend its -dir, or \
                  take an empty one in with kvstore cluster replace {name}",
                 member.node
-            )),
-            Some(member) if epoch < member.had => Err(format!(
+            ))),
+            Some(member) if epoch < member.had => Err(Cause::OldDirectory.with_text(format!(
                 "{name} is in epoch {epoch} and has been in {}: it runs on an old copy of its data directory; \
                  {START_EMPTY}, then kvstore cluster replace {name}",
                 member.had
-            )),
+            ))),
             Some(member) if !member.node.is_empty() => Ok(()),
             None if peers.member_table.epoch.number > 0 => Ok(()),
             _ if self.are_moving && !self.identities.iter().any(|(_, known)| known == node) => Err(format!(
                 "{name} has the data directory {node:032x}, which {me} knows for no member; -peers can only move \
                  members with their directories, so correct its -dir, or go back to the earlier -peers and use \
                  kvstore cluster add or replace"
-            )),
-            _ => self.identities.validate(&peers.config.topology, me, name, node),
+            ).into()),
+            _ => {
+                let validated = self.identities.validate(&peers.config.topology, me, name, node);
+                validated.map_err(|text| Reason { cause: self.cause_of_rejecting(name), text })
+            }
+        }
+    }
+
+    /// Returns why [`Identities::validate`] has rejected a member with this name.
+    fn cause_of_rejecting(&self, name: &str) -> Option<Cause> {
+        if self.identities.is_member(name) {
+            Some(Cause::OtherDirectory)
+        } else if self.identities.is_retired(name) {
+            None
+        } else {
+            Some(Cause::SharedDirectory)
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::cluster::change::START_EMPTY;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
 use crate::cluster::placement::Placement;
 use crate::node::peer::config::ClusterSettings;
+use crate::node::peer::link::cause::Cause;
 
 /// The latest epoch that this core knows, and the mapping between member names and node ids.
 pub(crate) struct MemberTable {
@@ -118,6 +119,16 @@ impl MemberTable {
     /// Returns the members that the running change adds.
     pub(crate) fn joiners(&self) -> Vec<NodeId> {
         self.epoch.joining_members().filter_map(|member| self.find(&member.name)).collect()
+    }
+
+    /// Returns why this node does not serve, as a node sees it that counts this one as a member.
+    pub(crate) fn exclusion_cause(&self) -> Option<Cause> {
+        match self.role {
+            Role::Member => None,
+            Role::Waiting => Some(Cause::OtherDirectory),
+            Role::NotMember => self.epoch.member(self.name(self.me)).map(|_| Cause::OtherDirectory),
+            Role::RolledBack => Some(Cause::OldDirectory),
+        }
     }
 
     /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
