@@ -476,8 +476,8 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             ..plan
         },
         // Replicas miss many deletions, crashes lose the hints, and no anti-entropy makes up for them.
-        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted | Bug::ScanShowsMinorityRow => sim::plan::Plan {
-            write_quorum: if bug == Bug::TombstonesOmitted { 2 } else { 1 },
+        Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => sim::plan::Plan {
+            write_quorum: if bug == Bug::TombstoneUnrepaired { 1 } else { 2 },
             read_quorum: 2,
             contenders: 0,
             keys: 8,
@@ -489,6 +489,12 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             repair_every: None,
             faults: Faults { cuts: true, crashes: true, ..Faults::default() },
             ..plan
+        },
+        // As for tombstones, but with few writes, so that one which only a single replica has is read several times.
+        Bug::ScanShowsMinorityRow => sim::plan::Plan {
+            clients: 8,
+            op_mix: sim::plan::OpMix { get: 45, delete: 0, batch: 0, scan: 40, explicit: 0, after: 0 },
+            ..plan_to_provoke(Bug::TombstoneUnrepaired, plan)
         },
         // Broken links make several nodes lead the same key.
         _ if CAS_BUGS.contains(&bug) => sim::plan::Plan {

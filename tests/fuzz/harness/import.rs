@@ -1,6 +1,7 @@
 //! The formats of `kvstore import`. This is a submodule of that command, because its parsers are private to it.
 
-use super::{Format, InputOptions, Item, RecordKey, Row, format};
+use super::format::{self, Format};
+use super::{InputOptions, Item, RecordKey, Row};
 use crate::cli::fuzz::{Case, prepend};
 
 /// The first byte selects one of `FORMATS`, and the rest is the file.
