@@ -13,12 +13,18 @@
 //!
 //! # Adding a command
 //!
-//! 1. Copy `client/expire.rs`, and declare the new module. The fields of its struct are the operands and flags, and the
-//!    comment of a flag is its line in the help text. A `value_parser` returns the value, or what would be allowed.
-//! 2. Implement `Command`: `HELP` has the rest of the help text, and `run` does the work. A field of the type
-//!    `Connection` adds `-url`, `-timeout` and `-q`, and makes the client.
-//! 3. Add a line to `COMMANDS`. That gives the command `-help`, shell completion and suggestions.
+//! 1. Copy `client/expire.rs` for a write or `client/get.rs` for a read, and declare the module in `client/mod.rs`,
+//!    which lists the exit codes. The fields of its struct are the operands and flags, and the comment of a flag is its
+//!    line in the help text. A `value_parser` returns the value, or what would be allowed. A flag of one letter is a
+//!    long flag too: `#[arg(long = "v")]`.
+//! 2. Implement `Command`: `HELP` has the rest of the help text, and `run` does the work. An `Err` is printed, so
+//!    return `Ok` with an exit code to fail silently. A field of the type `Connection` adds `-url`, `-timeout` and
+//!    `-q`, and makes the client. `..Help::KEYS` also lists `-w`, `-r`, `-consistency`, and the usual exit codes.
+//! 3. Add a line to `COMMANDS`, after the first command of its group (`HEADINGS` in `args/subcommand.rs`). That gives
+//!    the command `-help`, shell completion and suggestions.
 //! 4. Run `UPDATE=1 cargo test --lib cli::`, which writes its help text to `tests/golden/help`.
+//! 5. Test it in `tests/node/commands`, and describe it in `docs/commands.md`. If it keeps the default `-timeout`, add
+//!    it to `QUICK_COMMANDS` in `tests/support/process.rs`.
 
 pub(crate) mod args;
 mod backups;

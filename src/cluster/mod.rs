@@ -88,6 +88,13 @@ pub(crate) enum PeerState {
     Down,
 }
 
+impl PeerState {
+    /// True if a request may go on counting on the member. A patient one waits for a Suspect member too.
+    pub(crate) fn is_usable(self, is_patient: bool) -> bool {
+        self == PeerState::Up || is_patient && self == PeerState::Suspect
+    }
+}
+
 /// One replica of a key, with its state at the time the request was planned. The request learns of later state changes
 /// only through failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,20 +1,28 @@
 //! Pure. How a peer stands, from what one core has heard of it (docs/internals/replication.md#failure-detection).
 //!
 //! A core pings each peer every 500 ms, and any response counts as hearing from it. A peer that stops answering moves
-//! down this table. A *moment* is 150 ms plus four round trips.
+//! down this table. The times count from its last response, which on an idle core may be 500 ms before it stopped. A
+//! *moment* is 150 ms plus four round trips. A *proposal* is a conditional write, an increment, a step of a
+//! transaction, or a request that has met one of these.
 //!
 //! | [`Standing`] | Nothing heard for | Reads and scans | Plain writes | Proposals for its keys |
 //! |---|---|---|---|---|
-//! | Responsive | less than a moment | ask it | ask it to confirm their version | are forwarded to it |
-//! | Quiet | a moment | ask it | get their version without relying on it | ping it, and are held |
-//! | Silent | a moment after a ping | scans replace it | as for Quiet | are held |
-//! | Suspect | 1.5 s | prefer other replicas | as for Quiet | go to the next replica |
+//! | Responsive | less than a moment | may ask it | may ask it to confirm their version | are forwarded to it |
+//! | Quiet | a moment | may ask it | ask another peer, or query the version first | ping it, and are held |
+//! | Silent | a moment after a ping | reads may ask it; scans prefer others | as for Quiet | are held |
+//! | Suspect | 1.5 s | prefer other replicas | as for Quiet, but query all replicas | go to the next replica |
 //! | Down | 3 s, or no link is open | leave it out | store a hint for it | go to the next replica |
 //!
-//! A write sends its row to every replica that is not Down, and is done as soon as enough have stored it. A read or
-//! write that waits for a peer is hedged: after some milliseconds it also asks another replica. Quiet is no sign of
-//! trouble, because the peers of an idle core are Quiet between its pings. Operators see the first three rows as `up`
-//! ([`PeerState`]).
+//! A read asks only as many replicas as it needs, beginning with this node. A write sends its row to every replica that
+//! is not Down, and is done as soon as enough have stored it. A read or plain write that waits for a peer is hedged:
+//! after some milliseconds it also asks another replica.
+//!
+//! A request that has relied on a Responsive peer which never answers can end as unknown. That happens to a plain write
+//! if the other peer declines its version, and to a client's proposal, which is never sent a second time. A held
+//! proposal instead fails without effect after `NETWORK_TIMEOUT`.
+//!
+//! Quiet is no sign of trouble, because the peers of an idle core are Quiet between its pings. Operators see the first
+//! three rows as `up` ([`PeerState`]).
 //!
 //! Any response makes a peer Responsive again, unless it is Down. It then has to answer two pings in a row, or four
 //! after its third outage within 30 s. A peer is Down at once if connections to it fail twice in a row. After a start,
@@ -98,7 +106,7 @@ impl Standing {
     }
 
     /// True if the peer remains the proposer of its keys. A short stall must not bring in a second proposer.
-    pub(crate) fn may_propose(self) -> bool {
+    pub(crate) fn remains_proposer(self) -> bool {
         self <= Standing::Silent
     }
 
@@ -141,7 +149,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// It has stopped answering.
-    Silent,
+    StoppedAnswering,
     /// Nothing has been received since startup.
     NeverHeard,
     /// Connections to it have failed.
@@ -441,7 +449,7 @@ impl Peer {
         if self.failures >= FAILURES_MAX {
             Cause::Refused
         } else if self.has_responded {
-            Cause::Silent
+            Cause::StoppedAnswering
         } else {
             Cause::NeverHeard
         }

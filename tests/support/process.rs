@@ -24,7 +24,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) const TEST_SETTINGS: [(&str, &str); 3] =
     [("KVSTORE_CORES", "2"), ("KVSTORE_SHARED_CPUS", "true"), ("NETWORK_TIMEOUT", "30s")];
 /// The commands whose default `-timeout` is too short for a busy machine.
-const QUICK_COMMANDS: [&str; 9] = ["get", "put", "del", "scan", "ls", "du", "incr", "expire", "txn"];
+const QUICK_COMMANDS: &[&str] = &["get", "put", "del", "scan", "ls", "du", "incr", "expire", "txn"];
 
 /// A directory for one test, below `target/tmp`, removed at its end. The test also gets its deadline here.
 pub(crate) fn scratch() -> TempDir {

@@ -47,7 +47,7 @@ pub(crate) enum Route {
 pub(crate) fn route(replicas: &[Candidate], situation: Situation) -> Route {
     let Situation { me, sender, from, has_round, since_absence } = situation;
     if since_absence.is_some_and(|since| since < SUSPECT_AFTER)
-        && let Some(at) = replicas.iter().position(|replica| !replica.standing.may_propose())
+        && let Some(at) = replicas.iter().position(|replica| !replica.standing.remains_proposer())
     {
         return Route::AwaitReplica(at);
     }
@@ -72,7 +72,7 @@ pub(crate) fn route(replicas: &[Candidate], situation: Situation) -> Route {
         (Proposer::Successor(at), _) => forward(at, Route::ForwardToSuccessor(at)),
         (Proposer::Local, None) => Route::Propose,
         (Proposer::Local, Some(own)) => {
-            let later = (from.max(own + 1)..replicas.len()).find(|at| replicas[*at].standing.may_propose());
+            let later = (from.max(own + 1)..replicas.len()).find(|at| replicas[*at].standing.remains_proposer());
             later.map_or(Route::Propose, |at| forward(at, Route::Forward(at)))
         }
     }

@@ -51,7 +51,7 @@ pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Propose
     if replicas.iter().take(from).any(|replica| replica.node == me) {
         return Proposer::Local;
     }
-    let keeps_up = |replica: &Candidate, pace: Pace| replica.standing.may_propose() && replica.pace <= pace;
+    let keeps_up = |replica: &Candidate, pace: Pace| replica.standing.remains_proposer() && replica.pace <= pace;
     let has_majority = |pace| 2 * replicas.iter().filter(|replica| keeps_up(replica, pace)).count() > replicas.len();
     let pace = [Pace::Usual, Pace::SlowDisk].into_iter().find(|pace| has_majority(*pace)).unwrap_or(Pace::Distant);
     let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, replica)| keeps_up(replica, pace));

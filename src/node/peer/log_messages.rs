@@ -17,7 +17,7 @@ pub(super) fn peer_state_message(change: &Change, name: &str, last_error: &str) 
     let seconds = change.lasted.as_secs_f64();
     match (change.from, change.to) {
         (_, PeerState::Down) => Some(LogLine::Warn(match (change.cause, last_error) {
-            (Cause::Silent, _) | (Cause::Refused, "") => {
+            (Cause::StoppedAnswering, _) | (Cause::Refused, "") => {
                 format!("peer {name} is down: no answer for {seconds:.1} s")
             }
             (_, "") => {
@@ -68,12 +68,12 @@ mod tests {
     fn peer_state_changes_have_log_messages() {
         use PeerState::{Down, Suspect, Up};
         for (from, to, cause, lasted_ms, last_error, expected) in [
-            (Up, Suspect, Cause::Silent, 1500, "", None),
-            (Suspect, Up, Cause::Silent, 0, "", None),
+            (Up, Suspect, Cause::StoppedAnswering, 1500, "", None),
+            (Suspect, Up, Cause::StoppedAnswering, 0, "", None),
             (
                 Suspect,
                 Down,
-                Cause::Silent,
+                Cause::StoppedAnswering,
                 3049,
                 "it has closed the connection",
                 Some(LogLine::Warn("peer b:1 is down: no answer for 3.0 s".into())),
@@ -94,7 +94,14 @@ mod tests {
                 "",
                 Some(LogLine::Warn("peer b:1 is down: nothing has been heard from it since the start".into())),
             ),
-            (Down, Up, Cause::Silent, 12_040, "", Some(LogLine::Info("peer b:1 is back after 12.0 s".into()))),
+            (
+                Down,
+                Up,
+                Cause::StoppedAnswering,
+                12_040,
+                "",
+                Some(LogLine::Info("peer b:1 is back after 12.0 s".into())),
+            ),
         ] {
             let change = Change { node: NodeId(1), from, to, cause, lasted: Duration::from_millis(lasted_ms) };
             assert_eq!(peer_state_message(&change, "b:1", last_error), expected, "{change:?}");

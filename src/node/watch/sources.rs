@@ -147,8 +147,8 @@ impl SourceChooser {
         let (state, missing) =
             cluster.peers.scan_candidate(part.node, cluster.members.bootstrap.incomplete_slices(), now);
         let is_near = !cluster.peers.latencies.is_worth_leaving(part.node);
-        let is_good_enough =
-            if self.failover.is_zero() { state == PeerState::Up && is_near } else { state != PeerState::Down };
+        let is_patient = !self.failover.is_zero();
+        let is_good_enough = state.is_usable(is_patient) && (is_patient || is_near);
         let is_complete = !missing.is_some_and(|missing| missing.intersects(&part.slices));
         is_good_enough && is_complete && self.is_usable(&cluster.members, part.node)
     }

@@ -116,7 +116,7 @@ fn search_successor(core: &mut Core, key: &[u8], replicas: &[Candidate], order: 
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();
     let later = replicas.iter().skip_while(|replica| Some(replica.node) != me).skip(1);
-    for peer in later.filter(|replica| replica.standing.may_propose()) {
+    for peer in later.filter(|replica| replica.standing.remains_proposer()) {
         // A peer that cannot be asked is no successor.
         send_cas(core, peer.node, CoordinatorTag::SuccessorSearch(order), &read).ok();
     }

@@ -133,7 +133,7 @@ impl Cas {
     /// Gives up on the proposer of a forwarded request if it is no longer up, and otherwise checks again later.
     pub(in crate::node::coordinator) fn check_proposer(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
         let forwarded = self.forwarded.get(ticket)?;
-        if core.peers()?.standing(core.now(), forwarded.proposer.node).may_propose() {
+        if core.peers()?.standing(core.now(), forwarded.proposer.node).remains_proposer() {
             schedule_check(core, ticket);
             return None;
         }

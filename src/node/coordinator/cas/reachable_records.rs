@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::base::condition::record::record_key;
 use crate::base::row_meta::TransactionId;
 use crate::cluster::quorum::{Required, mask_of};
-use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::cluster::{REPLICAS_MAX, Target};
 use crate::node::core::Core;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::failure::Failure;
@@ -33,8 +33,7 @@ impl ReachableRecords {
         let majority = Required::majority(cluster.members.replication_factor());
         let quorum =
             cluster.members.placement.quorum_through(cluster.members.config.me, hash.slice(), targets, majority);
-        let is_alive =
-            |target: &Target| target.state == PeerState::Up || target.state != PeerState::Down && !is_overdue;
+        let is_alive = |target: &Target| target.state.is_usable(!is_overdue);
         let progress = quorum.map(|quorum| quorum.progress(mask_of(targets, is_alive)));
         if progress.is_none_or(|(alive, needed)| alive >= needed) {
             return Ok(());

@@ -82,11 +82,11 @@ impl Peers {
     /// Returns the round trip, without any queue, to the furthest member that is asked to propose. Distant members are
     /// skipped only if they and those that are not up are at most a `minority` of any key's replicas.
     pub(crate) fn base_round_trip_to_proposer(&self, minority: usize) -> Duration {
-        let is_up = |node: &NodeId| self.state(*node) == PeerState::Up;
+        let now = self.rt.now();
+        let is_up = |node: &NodeId| self.standing(now, *node).remains_proposer();
         let is_near = |node: &NodeId| is_up(node) && self.latencies.pace(*node) != Pace::Distant;
         let skips_distant = self.others().filter(|node| !is_near(node)).count() <= minority;
         let proposers = self.others().filter(|node| if skips_distant { is_near(node) } else { is_up(node) });
-        let now = self.rt.now();
         proposers.map(|node| self.latencies.base_round_trip(now, node)).max().unwrap_or_default()
     }
 
