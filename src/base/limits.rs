@@ -430,9 +430,8 @@ pub(crate) const TOPOLOGY_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
 /// The maximum number of rows in one message, which one core logs without yielding, like a batch. A message with
 /// more is malformed.
 pub(crate) const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
-/// The maximum length of a range bound in a message. It fits any bound that a client can send, which may be longer than
-/// a key.
-pub(crate) const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
+/// The maximum length of a range bound in a message. It may be longer than a key.
+pub(crate) const SCAN_BOUND_BYTES_MAX: usize = 16 << 10;
 
 /// The maximum number of keys in one `GET /mget`. A request with more gets 400.
 pub(crate) const MGET_KEYS_MAX: usize = 100;

@@ -5,6 +5,7 @@ pub(crate) mod planner;
 use std::ops::Range;
 
 use crate::base::hash::partitioner::PlacementHash;
+use crate::base::limits::SCAN_BOUND_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
@@ -58,9 +59,9 @@ pub(crate) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Me
     Message::Scan(Scan {
         shard,
         rows_max: rows_max as u32,
-        from: range.from.as_deref(),
-        after: range.after.as_deref(),
-        to: range.to.as_deref(),
+        from: range.from.as_deref().map(shortened),
+        after: range.after.as_deref().map(shortened),
+        to: range.to.as_deref().map(shortened),
         slices: range.slices.clone(),
         options: ScanOptions {
             direction: range.direction,
@@ -70,4 +71,9 @@ pub(crate) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Me
             marks_promises: range.marks_promises,
         },
     })
+}
+
+/// Cuts a client's bound to the length that a message allows. It is still longer than any key, so it selects the same.
+fn shortened(bound: &[u8]) -> &[u8] {
+    &bound[..bound.len().min(SCAN_BOUND_BYTES_MAX)]
 }

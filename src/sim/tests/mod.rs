@@ -63,11 +63,10 @@ const CLUSTER_BUGS: [Bug; 10] = [
 ];
 
 /// The bugs that can be observed when clients use conditional writes.
-const CAS_BUGS: [Bug; 9] = [
+const CAS_BUGS: [Bug; 8] = [
     Bug::VersionWithoutQuery,
     Bug::PromiseIgnored,
     Bug::ReadIgnoresPromise,
-    Bug::ScanIgnoresPromise,
     Bug::RewriteChangesVersion,
     Bug::BaseIgnored,
     Bug::ReevaluatedAfterPreemption,
@@ -448,7 +447,6 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
-        Bug::ScanIgnoresPromise => plan.replication_factor == 3 && !plan.mixes_releases(),
         _ if CAS_BUGS.contains(&bug) => plan.replication_factor == 3,
         _ => true,
     }

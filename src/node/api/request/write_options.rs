@@ -93,6 +93,10 @@ fn parse_until(head_fields: &[u8]) -> Result<Option<NonZeroU64>, ApiError> {
         fields::values(head_fields, super::routes::UNTIL).map(|text| NonZeroU64::new(parse_expiry_time(text)?));
     match (times.next(), times.next()) {
         (None, _) => Ok(None),
+        // A late attempt would be told that nothing was written, although an earlier one may have succeeded.
+        _ if fields::values(head_fields, super::routes::IDEMPOTENCY_KEY).next().is_some() => {
+            Err(ApiError::BadParameter("X-KV-Until cannot be combined with Idempotency-Key"))
+        }
         (Some(Some(time_ms)), None) => Ok(Some(time_ms)),
         _ => Err(ApiError::BadParameter("X-KV-Until is one whole number of milliseconds since 1970")),
     }

@@ -224,3 +224,14 @@ fn pages_of_short_rows_are_read_side_by_side_with_little_memory() {
     };
     assert!(scan_time(8 << 20) < scan_time(1 << 30) + READ_TIME);
 }
+
+#[test]
+fn a_bound_may_be_longer_than_a_message_allows() {
+    let cluster = with_majorities(0).started();
+    for key in ["a", "b", "c"] {
+        cluster.expect(A, &format!("PUT /kv/{key}?w=3"), "v", "200");
+    }
+    let bound = "b".repeat(20_000);
+    cluster.expect(A, &format!("GET /scan?keys&start={bound}"), "", "200 [\"c\"]\n");
+    cluster.expect(A, &format!("GET /scan?keys&reverse&end={bound}"), "", "200 [\"b\",\"a\"]\n");
+}

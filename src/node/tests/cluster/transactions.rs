@@ -42,7 +42,7 @@ fn balances(response: &str) -> Vec<i64> {
 }
 
 /// Starts a client that sends these requests one after the other. Returns the list to which it adds the responses.
-fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<RefCell<Vec<String>>> {
+pub(super) fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<RefCell<Vec<String>>> {
     let rt = cluster.client.clone();
     let responses = Rc::new(RefCell::new(Vec::new()));
     let list = Rc::clone(&responses);

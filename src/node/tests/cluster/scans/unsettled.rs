@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::base::bugs::Bug;
 use crate::base::test_size::sized;
 use crate::node::tests::client::{get, post};
-use crate::node::tests::cluster::fixture::{A, B, C, SETTLE_TIME, TestCluster, ip_of, with_majorities};
+use crate::node::tests::cluster::fixture::{A, B, C, SETTLE_TIME, TestCluster, ip_of, put_with, with_majorities};
+use crate::node::tests::cluster::replication::assert_broken_only_by;
+use crate::node::tests::cluster::transactions::start_client;
 
 /// Sends these requests to A while it is alone, and loses their hints. B then returns, and C stays down.
 fn write_only_to_a(cluster: &TestCluster, requests: &[String]) {
@@ -78,4 +81,37 @@ fn many_keys_on_which_replicas_differ_are_read_side_by_side() {
     let began = cluster.world.now();
     cluster.expect(A, "GET /scan?count", "", &format!("200 {{\"count\":{KEYS}}}\n"));
     assert!(cluster.world.now() - began < Duration::from_secs(3), "{:?}", cluster.world.now() - began);
+}
+
+/// A puts a value that reaches B only after B has promised a round of C, which has found the key absent. A and B then
+/// have the same row, but the round is about to replace it.
+#[test]
+#[ignore = "long run"]
+fn a_majority_scan_shows_no_row_that_a_round_is_about_to_replace() {
+    assert_broken_only_by(Bug::ScanIgnoresPromise, || {
+        let mut cluster = with_majorities(0);
+        cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
+        let cluster = cluster.started();
+        cluster.world.partition(ip_of(A), ip_of(C));
+        cluster.world.partition(ip_of(C), ip_of(A));
+        cluster.wait_for_health(A, "\"state\":\"down\"");
+        cluster.wait_for_health(C, "\"state\":\"down\"");
+        // C's read, prepare and accept reach B after 100, 200 and 300 ms.
+        cluster.world.delay_link(ip_of(C), ip_of(B), Duration::from_millis(100));
+        cluster.world.delay_link(ip_of(A), ip_of(B), Duration::from_millis(250));
+        // C is the proposer of some of these keys.
+        let keys: Vec<String> = (0..8).map(|number| format!("lock{number}")).collect();
+        let mut takers = Vec::new();
+        for key in &keys {
+            start_client(&cluster, A, vec![put_with("w=1", key, "shown")]);
+            takers.push(start_client(&cluster, C, vec![put_with("if=absent", key, "taken")]));
+        }
+        cluster.world.run_for(Duration::from_millis(15));
+        let scan = start_client(&cluster, A, vec![get("/scan")]);
+        cluster.world.run_for(Duration::from_secs(6));
+        let scanned = &scan.borrow()[0];
+        assert!(scanned.starts_with("200 "), "{scanned}");
+        let is_shown = |key: &String| scanned.contains(&format!("\"{key}\":\"shown\""));
+        !keys.iter().zip(&takers).any(|(key, taker)| is_shown(key) && taker.borrow()[0].starts_with("200"))
+    });
 }
