@@ -141,6 +141,8 @@ fn a_time_within_a_transaction_without_a_commit_version_has_no_history() {
 /// A write through node 1 reaches the other replicas after one with a higher version.
 fn with_late_write(seed: u64) -> Result<Report, Violation> {
     let mut run = Run::new(seed, 3);
+    // Between two pings, a write begins with a version query, which makes its row late.
+    run.cluster.world.run_for(Duration::from_millis(seed * 70 % 500));
     for peer in [2, 3] {
         run.cluster.world.delay_link(1, peer, Duration::from_millis(100));
     }

@@ -179,6 +179,10 @@ fn run_phases(
         }
     })?;
     cluster.heal();
+    // Among unequal distances, the audit's own load would change the proposers, which may fail a transaction.
+    for from in cluster.node_ids() {
+        cluster.node_ids().for_each(|to| cluster.world.delay_link(from, to, Duration::ZERO));
+    }
     until_all_serve(cluster)?;
     advance(cluster, FINISH_WAIT)?;
     audit(cluster, plan, recorder);

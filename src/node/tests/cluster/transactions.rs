@@ -63,6 +63,8 @@ fn interrupt_apply(cluster: &TestCluster, prefix: &str, ttl: &str) {
     let slow_down = |by| cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(by));
     // The first transaction of a shard takes longer.
     cluster.request(A, &txn((0..24).map(|key| json!({"key": format!("w{key}"), "delete": true}))));
+    // A stall of the scan below could outlast the rest of the transaction.
+    cluster.world.end_stalls();
     slow_down(Duration::from_millis(20));
     let items = (0..96).map(|key| json!({"key": format!("{prefix}{key:02}"), "value": "new", "ttl": ttl}));
     let responses = start_client(cluster, A, vec![txn(items)]);

@@ -331,8 +331,9 @@ fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable()
 fn a_stream_of_writes_that_outlasts_the_limit_after_a_refusal_is_closed() {
     let node = slow_node(1);
     overload(&node, 600, SECOND, new_put);
-    // The stream never pauses between two requests, because each part ends within one.
-    let write = put("streamed", "v");
+    // The stream never pauses between two requests, because each part ends within one. The network splits a part at
+    // random, and a long value makes it unlikely to do so just there.
+    let write = put("streamed", &"v".repeat(1000));
     let (head, tail) = write.split_at(10);
     let responses = with_client(&node.world, &node.client, address(A), async |client: &mut Client| {
         let mut responses = vec![client.request(&format!("{write}{head}")).await];

@@ -7,6 +7,7 @@ use crate::base::bugs::{self, Bug};
 use crate::base::history::windows::Windows;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::tests::cluster::epoch_fence::assert_broken_only_by;
+use crate::node::tests::cluster::fixture::put_with;
 use crate::rt::reload::Latest;
 
 const REPLACE_C: &str = r#"{"replace":{"c:1":"c:1"}}"#;
@@ -178,6 +179,7 @@ fn rows_that_were_written_since_the_loss_of_a_disk_are_sent_only_in_bulk() {
 #[test]
 fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
     let mut crashes = 0;
+    let mut unknown_puts = 0;
     for op in (0..).step_by(sized(97, 1)) {
         let (cluster, mut model, _) = with_lost_member(op, 1 << 30);
         cluster.request_change(A, REPLACE_C);
@@ -187,7 +189,13 @@ fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
         while cluster.world.is_up(ip_of(C)) && cluster.metric(A, "epoch") < 2 {
             let key = format!("k{:02}", 5 + writes % (ROWS - 5));
             let value = format!("write {writes}");
-            cluster.expect(A, &format!("PUT /kv/{key}?w=2"), &value, "200");
+            let response = cluster.request(A, &put_with("w=2", &key, &value));
+            if response != "200 OK" {
+                // A put that C was to confirm when it crashed may end as unknown, as `guarantees.md` allows.
+                assert!(response.contains("outcome: unknown") && !cluster.world.is_up(ip_of(C)), "op {op}: {response}");
+                unknown_puts += 1;
+                cluster.expect(A, &format!("PUT /kv/{key}?w=2"), &value, "200");
+            }
             model.insert(key, Some(value));
             writes += 1;
             cluster.world.run_for(Duration::from_millis(100));
@@ -203,6 +211,8 @@ fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
         assert!(cluster.has_only_c_agree_with(&model), "op {op}");
     }
     assert!(crashes > 1, "{crashes}");
+    eprintln!("{unknown_puts} puts have ended as unknown in {crashes} crashes");
+    assert!(unknown_puts <= 2, "{unknown_puts}");
 }
 
 #[test]
