@@ -83,35 +83,38 @@ fn many_keys_on_which_replicas_differ_are_read_side_by_side() {
     assert!(cluster.world.now() - began < Duration::from_secs(3), "{:?}", cluster.world.now() - began);
 }
 
-/// A puts a value that reaches B only after B has promised a round of C, which has found the key absent. A and B then
-/// have the same row, but the round is about to replace it.
+/// Lets A put values that take `delay` to reach B, while C begins rounds that find their keys absent. Returns false if
+/// a scan through A shows a value that a round then replaces.
+fn scanned_values_outlast_rounds(delay: Duration) -> bool {
+    let mut cluster = with_majorities(0);
+    cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
+    let cluster = cluster.started();
+    cluster.world.end_stalls();
+    cluster.world.partition(ip_of(A), ip_of(C));
+    cluster.world.partition(ip_of(C), ip_of(A));
+    cluster.wait_for_health(A, "\"state\":\"down\"");
+    cluster.wait_for_health(C, "\"state\":\"down\"");
+    // Each phase of a round takes this long.
+    cluster.world.delay_link(ip_of(C), ip_of(B), Duration::from_millis(100));
+    cluster.world.delay_link(ip_of(A), ip_of(B), delay);
+    let keys: Vec<String> = (0..8).map(|number| format!("lock{number}")).collect();
+    for (node, query, value) in [(A, "w=1", "shown"), (C, "if=absent", "taken")] {
+        for key in &keys {
+            start_client(&cluster, node, vec![put_with(query, key, value)]);
+        }
+        cluster.world.run_for(Duration::from_millis(5));
+    }
+    let scanned = cluster.request(A, &get("/scan"));
+    assert!(scanned.starts_with("200 "), "{scanned}");
+    cluster.world.run_for(Duration::from_secs(3));
+    let mut shown = keys.iter().filter(|key| scanned.contains(&format!("\"{key}\":\"shown\"")));
+    shown.all(|key| cluster.request(B, &get(&format!("/kv/{key}"))) == "200 shown")
+}
+
+/// A value that reaches B between a round's prepare and its accept is on a majority, but is about to be replaced.
 #[test]
 #[ignore = "long run"]
 fn a_majority_scan_shows_no_row_that_a_round_is_about_to_replace() {
-    assert_broken_only_by(Bug::ScanIgnoresPromise, || {
-        let mut cluster = with_majorities(0);
-        cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
-        let cluster = cluster.started();
-        cluster.world.partition(ip_of(A), ip_of(C));
-        cluster.world.partition(ip_of(C), ip_of(A));
-        cluster.wait_for_health(A, "\"state\":\"down\"");
-        cluster.wait_for_health(C, "\"state\":\"down\"");
-        // C's read, prepare and accept reach B after 100, 200 and 300 ms.
-        cluster.world.delay_link(ip_of(C), ip_of(B), Duration::from_millis(100));
-        cluster.world.delay_link(ip_of(A), ip_of(B), Duration::from_millis(250));
-        // C is the proposer of some of these keys.
-        let keys: Vec<String> = (0..8).map(|number| format!("lock{number}")).collect();
-        let mut takers = Vec::new();
-        for key in &keys {
-            start_client(&cluster, A, vec![put_with("w=1", key, "shown")]);
-            takers.push(start_client(&cluster, C, vec![put_with("if=absent", key, "taken")]));
-        }
-        cluster.world.run_for(Duration::from_millis(15));
-        let scan = start_client(&cluster, A, vec![get("/scan")]);
-        cluster.world.run_for(Duration::from_secs(6));
-        let scanned = &scan.borrow()[0];
-        assert!(scanned.starts_with("200 "), "{scanned}");
-        let is_shown = |key: &String| scanned.contains(&format!("\"{key}\":\"shown\""));
-        !keys.iter().zip(&takers).any(|(key, taker)| is_shown(key) && taker.borrow()[0].starts_with("200"))
-    });
+    let delays = [150, 250].map(Duration::from_millis);
+    assert_broken_only_by(Bug::ScanIgnoresPromise, || delays.into_iter().all(scanned_values_outlast_rounds));
 }
