@@ -272,7 +272,7 @@ fn the_injected_rejection_before_a_commit_is_caught() {
 #[test]
 #[ignore = "long run"]
 fn the_injected_rejection_after_an_unknown_commit_is_caught() {
-    let crowd = ["crowd: +a ~b", "crowd: +a ^b", "crowd: +a ^b"].repeat(3);
+    let crowd = ["crowd: +a ~b", "crowd: +a ^b", "crowd: +a ^b"].repeat(4);
     assert_caught(Bug::GroupRejectsAfterUnknownCommit, 3, Fault::Pause, &crowd);
 }
 

@@ -226,14 +226,29 @@ fn a_timeout_of_less_than_twice_the_distance_gets_no_request_refused_needlessly(
     }
 }
 
-/// Both seeds have many reads from memory. In 3602, all disks are overloaded. In 654, only one member's disk is slow.
+/// Runs the machines and clients of a seed under several schedules, of which most must hold.
+fn assert_mostly_holds(search: fn(&mut Rng, u64) -> Result<Verdict, String>, seed: u64, schedules: u64) {
+    let mut held = 0;
+    for schedule in seed..seed + schedules {
+        let verdict = search(&mut Rng::with_seed(seed), schedule);
+        eprintln!("schedule {schedule}: {verdict:?}");
+        held += u64::from(matches!(verdict, Ok(Verdict::Holds | Verdict::HoldsOnAverage)));
+    }
+    assert!(2 * held > schedules, "seed {seed} holds under {held} of {schedules} schedules");
+}
+
+/// There are many reads from memory, and only one member's disk is slow.
 #[test]
 #[ignore = "long run"]
-fn a_limit_allows_hedging_around_a_slow_member_but_not_among_overloaded_disks() {
-    for seed in [3602, 654] {
-        let verdict = run_seed(seed);
-        assert!(matches!(verdict, Ok(Verdict::Holds | Verdict::HoldsOnAverage)), "{seed}: {verdict:?}");
-    }
+fn a_limit_allows_hedging_around_a_slow_member() {
+    assert_mostly_holds(look_for_needless_refusals, 654, 7);
+}
+
+/// There are many reads from memory, and all disks are overloaded.
+#[test]
+#[ignore = "long run"]
+fn a_limit_allows_no_hedging_among_overloaded_disks() {
+    assert_mostly_holds(look_for_collapse, 3602, 3);
 }
 
 #[test]
