@@ -90,7 +90,7 @@ pub(super) struct PeerSummary {
     pub identities: Identities,
     /// The names of the other members that are not down.
     pub up: Vec<String>,
-    /// See [`Membership::has_incomplete_replica`].
+    /// See `Membership::has_incomplete_replica`.
     pub has_incomplete_replica: bool,
     /// The reason why this node serves no clients, or `None` if it serves.
     pub not_serving_reason: Option<String>,
