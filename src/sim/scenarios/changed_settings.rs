@@ -346,7 +346,10 @@ impl Scenario {
         what: &str,
         attempt: impl Fn(&Scenario, u16) -> Option<T>,
     ) -> Result<Vec<T>, Violation> {
-        let until = self.cluster.world.now() + SETTLE_TIMEOUT;
+        let now = self.cluster.world.now();
+        // Fewer than three members purge late by as long as they were off, which is at most the whole run so far.
+        let lag = if self.settings.members < 3 { Duration::from_nanos(now.0) } else { Duration::ZERO };
+        let until = now + SETTLE_TIMEOUT + lag;
         loop {
             let results: Vec<Option<T>> = (1..=self.settings.members).map(|node| attempt(self, node)).collect();
             let Some(failed) = results.iter().position(Option::is_none) else {
