@@ -9,6 +9,9 @@ pub(crate) const OWN_PREFIX: &str = "X-KV-";
 /// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
 pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
 
+/// The header field with the time at which a put or a batch must have arrived.
+pub(crate) const UNTIL_FIELD: &str = "X-KV-Until";
+
 /// True if a name begins with `X-KV-`, in any letter case.
 pub(crate) fn has_own_prefix(name: &[u8]) -> bool {
     name.get(..OWN_PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(OWN_PREFIX.as_bytes()))

@@ -6,12 +6,14 @@
 //! written.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 
 use super::expiry::Expiry;
+use super::write::WriteRequest;
 use super::{Coordinator, Pending};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::record::{Entry, Row, State};
+use crate::base::record::{Entry, OwnedRow, Row, State};
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::node::core::Core;
@@ -108,12 +110,14 @@ const SORTED_RUN_ITEMS: usize = 2048;
 const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Coordinator {
-    /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later.
+    /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later. For `until_ms`,
+    /// see [`WriteRequest::until_ms`].
     pub(crate) fn write_batch(
         &mut self,
         core: &mut Core,
         items: &[BatchItem<'_>],
         needed: Required,
+        until_ms: Option<NonZeroU64>,
         request_id: RequestId,
     ) {
         let kept = group_into_parts(items, core.shards.partitioner(), core.shards.owners.shards(), core.replicas());
@@ -149,7 +153,16 @@ impl Coordinator {
                 rows[*row].entry = entry.as_entry();
             }
             let reply_to = CoordinatorTicket::BatchPart { batch, items: range }.into();
-            let sent = self.route_write(core, part[0].0.shard, needed, &mut rows, reply_to);
+            let shard = part[0].0.shard;
+            let sent = match until_ms {
+                None => self.route_write(core, shard, needed, &mut rows, reply_to),
+                Some(_) => {
+                    let rows = rows.iter().map(OwnedRow::of).collect();
+                    let epoch = core.replicas().epoch();
+                    let write = WriteRequest::new(core.shards.partitioner(), reply_to, shard, rows, needed, epoch);
+                    self.route_request(core, WriteRequest { until_ms, ..write })
+                }
+            };
             if let Err(failure) = sent {
                 self.finish_batch_part(core, batch, range, Err(failure));
             }

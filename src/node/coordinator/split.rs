@@ -46,7 +46,7 @@ impl Coordinator {
         for rows in parts.into_values() {
             let part =
                 WriteRequest::new(core.shards.partitioner(), reply_to, request.shard, rows, request.needed, epoch);
-            self.coordinate_write(core, part);
+            self.coordinate_write(core, WriteRequest { until_ms: request.until_ms, ..part });
         }
         None
     }

@@ -22,6 +22,7 @@
 //! Invariants: all actions of the state machine are executed before it gets the next event, and an event for a freed
 //! ticket is ignored.
 
+use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ use crate::node::core::Core;
 use crate::node::core::outbox::{Handover, MissedWrite};
 use crate::node::core::replicas::write_message;
 use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReplyTo, RequestId, Timer};
-use crate::node::messages::mesh::Reply;
+use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::{OnCommit, Shards};
@@ -71,6 +72,9 @@ pub(crate) struct WriteRequest {
     pub needed: Required,
     /// The epoch in which the rows were found to share their replicas.
     pub epoch: u64,
+    /// The time after which the rows get no version. A member that freezes during the version query would otherwise
+    /// choose one when it wakes, above those of all writes that the other members have taken meanwhile.
+    pub until_ms: Option<NonZeroU64>,
 }
 
 /// A write that has been sent to its replicas and is not finished.
@@ -101,7 +105,7 @@ impl WriteRequest {
         epoch: u64,
     ) -> WriteRequest {
         let hash = partitioner.hash(rows.first().map_or(&[], |row| &row.key));
-        WriteRequest { client, rows, hash, shard, needed, epoch }
+        WriteRequest { client, rows, hash, shard, needed, epoch, until_ms: None }
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -195,6 +199,7 @@ impl Coordinator {
                 shard,
                 needed,
                 epoch: core.replicas().epoch(),
+                until_ms: None,
             },
         );
         Ok(())
@@ -218,6 +223,18 @@ impl Coordinator {
         }
         let owner = core.shards.remote_owner(shard)?;
         core.shards.send_write(owner, reply_to, shard, rows, needed, epoch);
+        Ok(())
+    }
+
+    /// Like [`Coordinator::route_write`], for a write that has a time limit.
+    pub(super) fn route_request(&mut self, core: &mut Core, request: WriteRequest) -> Result<(), Failure> {
+        if core.shards.owns(request.shard) {
+            self.coordinate_write(core, request);
+        } else {
+            let WriteRequest { client, rows, shard, needed, epoch, until_ms, .. } = request;
+            let owner = core.shards.remote_owner(shard)?;
+            core.shards.send_request(owner, client, CoreRequest::Write { shard, rows, needed, epoch, until_ms });
+        }
         Ok(())
     }
 
@@ -291,6 +308,9 @@ impl Coordinator {
         client_nodes: impl IntoIterator<Item = NodeId>,
         fast_path: Option<FastPath>,
     ) {
+        if request.until_ms.is_some_and(|until_ms| until_ms.get() < core.shards.now_ms()) {
+            return self.reply(core, request.client, Reply::Written(Err(Failure::Busy)));
+        }
         let version = set_versions(request.rows.iter_mut().map(|row| &mut row.entry.version), version);
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = core.replicas().targets(request.hash, &mut targets);

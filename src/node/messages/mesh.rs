@@ -8,6 +8,7 @@
 //! what one core has learned about the other members.
 
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::address::RequestId;
@@ -114,13 +115,16 @@ pub(crate) enum MsgKind {
 /// A request to a part of a core. It usually comes from another core, because this one owns the shard.
 pub(crate) enum CoreRequest {
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
-    /// core assigns the version. Only rows that are too large for a [`RequestBatch`] are sent in this way.
+    /// core assigns the version. Only rows that have a time limit, or are too large for a [`RequestBatch`], are sent in
+    /// this way.
     Write {
         shard: u16,
         rows: Vec<OwnedRow>,
         needed: Required,
         /// The epoch in which the rows were found to share their replicas.
         epoch: u64,
+        /// The time after which the rows get no version.
+        until_ms: Option<NonZeroU64>,
     },
     /// Execute a compare-and-set.
     Cas(Box<CasRequest>),

@@ -39,9 +39,9 @@ impl Router {
     pub(crate) fn on_request(&mut self, reply_to: ReplyTo, request: CoreRequest) {
         let Router { core, coordinator, admin, repair, reconfig, .. } = self;
         match request {
-            CoreRequest::Write { shard, rows, needed, epoch } => {
+            CoreRequest::Write { shard, rows, needed, epoch, until_ms } => {
                 let write = WriteRequest::new(core.shards.partitioner(), reply_to, shard, rows, needed, epoch);
-                coordinator.coordinate_write(core, write);
+                coordinator.coordinate_write(core, WriteRequest { until_ms, ..write });
             }
             CoreRequest::Cas(cas) => coordinator.start_cas(core, reply_to, *cas),
             CoreRequest::DirectRead(read) => coordinator.read_directly(core, reply_to, *read),

@@ -65,7 +65,7 @@ impl Shards {
             self.begin_batched_request(core).push_write(Batched::Write { ticket, shard, needed, epoch }, rows);
         } else {
             let rows = rows.iter().map(OwnedRow::of).collect();
-            self.send_request(core, reply_to, CoreRequest::Write { shard, rows, needed, epoch });
+            self.send_request(core, reply_to, CoreRequest::Write { shard, rows, needed, epoch, until_ms: None });
         }
     }
 

@@ -42,7 +42,7 @@ impl Context<'_> {
 /// Returns the number of requests as which an operation counts.
 fn cost(op: &DataOp<'_>) -> u64 {
     let items = match op {
-        DataOp::Batch(items, _) => items.len(),
+        DataOp::Batch(items, ..) => items.len(),
         DataOp::MultiGet { keys, .. } => keys.len(),
         DataOp::Transaction(request) => request.items.len(),
         DataOp::Past(request) => return cost(&request.read),

@@ -35,7 +35,7 @@ impl<'o> Subject<'o> {
     fn of_data(op: &'o DataOp<'_>) -> Subject<'o> {
         match op {
             DataOp::Get { key, .. } | DataOp::Write(KeyWrite { key, .. }) => Subject::Key(key),
-            DataOp::Batch(items, _) => Subject::Keys(items.len()),
+            DataOp::Batch(items, ..) => Subject::Keys(items.len()),
             DataOp::Transaction(request) => Subject::Keys(request.items.len()),
             DataOp::TerraformState(request) => Subject::Key(request.key.as_bytes()),
             DataOp::MultiGet { keys, .. } => Subject::Keys(keys.len()),
@@ -76,7 +76,7 @@ fn data_access_at<'o>(op: &'o DataOp<'_>, at: usize) -> (Option<&'o [u8]>, bool)
     match op {
         DataOp::Get { key, .. } => (Some(key), false),
         DataOp::Write(write) => (Some(&write.key), true),
-        DataOp::Batch(items, _) => (Some(items[at].key.as_bytes()), true),
+        DataOp::Batch(items, ..) => (Some(items[at].key.as_bytes()), true),
         DataOp::Transaction(request) => {
             let item = &request.items[at];
             (Some(item.key.as_bytes()), item.write.is_some())
@@ -112,7 +112,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             }
             Some(action)
         }
-        Op::Data(DataOp::Batch(items, _)) => {
+        Op::Data(DataOp::Batch(items, ..)) => {
             let prefix = quoted(deleted_prefix(items, header_fields)?);
             Some(format!("delete prefix {prefix} by a batch of {} keys", items.len()))
         }
@@ -165,7 +165,7 @@ pub(super) fn downloads_file(op: &Op<'_>) -> bool {
 /// True if this item of a batch or a transaction is a deletion.
 pub(super) fn deletes_at(op: &Op<'_>, at: usize) -> bool {
     match op {
-        Op::Data(DataOp::Batch(items, _)) => items[at].content == Content::Deleted,
+        Op::Data(DataOp::Batch(items, ..)) => items[at].content == Content::Deleted,
         Op::Data(DataOp::Transaction(request)) => matches!(request.items[at].write, Some((Content::Deleted, _))),
         _ => false,
     }

@@ -53,7 +53,9 @@ pub(super) fn start(
     };
     let operation = match op {
         DataOp::Get { .. } | DataOp::Write(_) => unreachable!("the connection starts it without moving it"),
-        DataOp::Batch(items, level) => return write::batch(context, call.id, &items, level).map(Some),
+        DataOp::Batch(items, level, until_ms) => {
+            return write::batch(context, call.id, &items, level, until_ms).map(Some);
+        }
         DataOp::Scan(_) | DataOp::MultiGet { .. } | DataOp::Past(_) | DataOp::DeletePrefix(_)
             if context.is_memory_full =>
         {

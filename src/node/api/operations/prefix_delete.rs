@@ -209,7 +209,7 @@ impl PrefixDeletion {
             self.next = items.pop().map(|beyond| beyond.key.as_bytes().to_vec());
         }
         let needed = write_quorum(context.core.admission(), self.request.level)?;
-        context.coordinator.write_batch(context.core, &items, needed, call.id);
+        context.coordinator.write_batch(context.core, &items, needed, None, call.id);
         Ok(items.len())
     }
 

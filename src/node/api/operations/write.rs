@@ -1,5 +1,7 @@
 //! The write of one key, and the batch.
 
+use std::num::NonZeroU64;
+
 use super::running::Operation;
 use super::shrink::ShrinkingWrite;
 use crate::base::condition::Condition;
@@ -32,9 +34,7 @@ pub(in crate::node::api) fn start(
     let admission = context.core.admission();
     let options = &request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
-    if options.until_ms.is_some_and(|until_ms| until_ms.get() < encoder.now_ms) {
-        return Err(ApiError::TooLate);
-    }
+    check_in_time(options.until_ms, encoder.now_ms)?;
     if let Some(condition) = options.condition {
         return propose(context, request_id, request, condition);
     }
@@ -51,6 +51,11 @@ pub(in crate::node::api) fn start(
     let is_version_deferred = context.core.replicas().is_version_deferred(needed);
     let barrier = is_version_deferred.then(|| KeyBarrier::on(key));
     Ok(State::Write(context.now, barrier))
+}
+
+#[inline]
+fn check_in_time(until_ms: Option<NonZeroU64>, now_ms: u64) -> Result<(), ApiError> {
+    if until_ms.is_some_and(|until_ms| until_ms.get() < now_ms) { Err(ApiError::TooLate) } else { Ok(()) }
 }
 
 /// Starts a write that the proposer of its key decides.
@@ -100,7 +105,9 @@ pub(super) fn batch(
     request_id: RequestId,
     items: &[BatchItem<'_>],
     level: ConsistencyLevel,
+    until_ms: Option<NonZeroU64>,
 ) -> Result<State, ApiError> {
+    check_in_time(until_ms, context.encoder.now_ms)?;
     let needed = context.core.admission().write_quorum(level)?;
     for (at, item) in items.iter().enumerate() {
         check_expiry(item.expiry, context.encoder.now_ms)
@@ -115,6 +122,6 @@ pub(super) fn batch(
         // The key browser sends this to learn the right of its token. Nothing is written, so there is no latency.
         return Ok(State::Ready(ReadyResponse::Outcome(Outcome::Written(WriteKind::Batch, None))));
     }
-    context.coordinator.write_batch(context.core, items, needed, request_id);
+    context.coordinator.write_batch(context.core, items, needed, until_ms, request_id);
     Ok(State::Write(context.now, context.core.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
 }

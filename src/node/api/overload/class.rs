@@ -40,7 +40,7 @@ impl Size {
                 Size::of_rows(rows_max.map_or(usize::MAX, |rows| rows as usize))
             }
             DataOp::MultiGet { keys, .. } => Size::of_rows(keys.len()),
-            DataOp::Batch(items, _) => Size::of_rows(items.len()),
+            DataOp::Batch(items, ..) => Size::of_rows(items.len()),
             DataOp::Transaction(request) => Size::of_rows(request.items.len()),
             DataOp::Past(request) => Size::of(&request.read),
             _ => Size::Small,

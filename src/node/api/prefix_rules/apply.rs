@@ -34,7 +34,7 @@ impl PrefixRules {
                 let choice = if options.condition.is_some() { write.at_least(ConsistencyLevel::Quorum) } else { write };
                 choice.fill(&mut options.level, [interval])
             }
-            DataOp::Batch(items, level) => {
+            DataOp::Batch(items, level, _) => {
                 for item in items.iter_mut() {
                     let rule = self.of_key(item.key.as_bytes()).rule;
                     rule.fill_expiry(&mut item.expiry, &item.content, &mut Effect::Replace);

@@ -20,7 +20,7 @@ pub(in crate::node::api) fn violated_limit<'l>(
     match op {
         DataOp::Write(write) if may_shrink(write) => None,
         DataOp::Write(write) => check(&write.key, &write.content, write.effect),
-        DataOp::Batch(items, _) => {
+        DataOp::Batch(items, ..) => {
             items.iter().find_map(|item| check(item.key.as_bytes(), &item.content, Effect::Replace))
         }
         DataOp::Transaction(request) => request.items.iter().find_map(|item| {

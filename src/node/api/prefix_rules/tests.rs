@@ -33,7 +33,7 @@ fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
         DataOp::Transaction(request) => format!("level: {:?}", request.level),
         op => format!("{op:?}"),
     };
-    let is_wanted = text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?})"));
+    let is_wanted = text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?}, None)"));
     assert!(is_wanted, "{line} {body} on {node:?} is not {want:?}: {text}");
 }
 

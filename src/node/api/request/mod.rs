@@ -230,7 +230,7 @@ fn batch<'a>(mut items: Vec<BatchItem<'a>>, options: &WriteOptions) -> Result<Op
             item.expiry.get_or_insert(expiry);
         }
     }
-    Ok(Op::Data(DataOp::Batch(items, options.level)))
+    Ok(Op::Data(DataOp::Batch(items, options.level, options.until_ms)))
 }
 
 fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {

@@ -1,6 +1,7 @@
 //! Pure. The operations that requests ask for, as decoding produces them.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::etags::TagLists;
@@ -42,7 +43,8 @@ pub(crate) enum DataOp<'a> {
     },
     Write(KeyWrite<'a>),
     DeletePrefix(Box<PrefixDeleteRequest>),
-    Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
+    /// The last field is the value of `X-KV-Until`.
+    Batch(Vec<BatchItem<'a>>, ConsistencyLevel, Option<NonZeroU64>),
     Transaction(TransactionRequest<'a>),
     TerraformState(Box<StateRequest>),
     Scan(ScanRequest),
@@ -334,7 +336,9 @@ impl DataOp<'_> {
             Self::Write(KeyWrite { key, content, effect, options }) => {
                 DataOp::Write(KeyWrite { key: own(key), content: content.into_owned(), effect, options })
             }
-            Self::Batch(items, level) => DataOp::Batch(items.into_iter().map(BatchItem::into_owned).collect(), level),
+            Self::Batch(items, level, until_ms) => {
+                DataOp::Batch(items.into_iter().map(BatchItem::into_owned).collect(), level, until_ms)
+            }
             Self::Scan(request) => DataOp::Scan(request),
             Self::Transaction(request) => DataOp::Transaction(request.into_owned()),
             Self::TerraformState(request) => DataOp::TerraformState(request),
@@ -356,7 +360,7 @@ impl DataOp<'_> {
             Self::Get { level, .. }
             | Self::Scan(ScanRequest { level, .. })
             | Self::MultiGet { level, .. }
-            | Self::Batch(_, level) => *level,
+            | Self::Batch(_, level, _) => *level,
             Self::DeletePrefix(request) => at_least_quorum(request.level),
             Self::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
             Self::Past(request) => at_least_quorum(request.read.startup_level()),

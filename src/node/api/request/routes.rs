@@ -2,7 +2,7 @@
 //! OpenAPI description are both derived from it.
 
 use crate::http::Method;
-use crate::http::fields::PREFIX_LENGTH_FIELD;
+use crate::http::fields::{PREFIX_LENGTH_FIELD, UNTIL_FIELD};
 use crate::node::api::auth::tokens::Right;
 use crate::wire::hello;
 
@@ -14,8 +14,6 @@ pub(super) const TFSTATE_PATH: &[u8] = b"/tfstate/";
 pub(in crate::node::api) const MGET_PATH: &[u8] = b"/mget";
 
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
-/// The header field with the time at which a put must have arrived.
-pub(super) const UNTIL: &str = "X-KV-Until";
 
 /// One entry of the route table.
 pub(in crate::node::api) struct Route {
@@ -197,11 +195,11 @@ impl Route {
     pub(super) fn own_headers(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {
             (Target::Get | Target::Bytes | Target::TerraformState, Method::Get) => &["X-KV-After"],
-            (Target::Put | Target::Bytes, Method::Post | Method::Put) => &[IDEMPOTENCY_KEY, UNTIL],
+            (Target::Put | Target::Bytes, Method::Post | Method::Put) => &[IDEMPOTENCY_KEY, UNTIL_FIELD],
             (Target::Delete | Target::Expire | Target::Bytes, Method::Post | Method::Put | Method::Delete) => {
                 &[IDEMPOTENCY_KEY]
             }
-            (Target::Batch, Method::Post) => &[PREFIX_LENGTH_FIELD],
+            (Target::Batch, Method::Post) => &[PREFIX_LENGTH_FIELD, UNTIL_FIELD],
             _ => &[],
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
 fn check_keys(scope: &Scope, op: &DataOp<'_>) -> Result<(), ApiError> {
     let checked = match op {
         DataOp::Get { key, .. } | DataOp::Write(KeyWrite { key, .. }) => scope.check(key),
-        DataOp::Batch(items, _) => items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
+        DataOp::Batch(items, ..) => items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
         DataOp::Transaction(request) => request.items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
         // Decoding has left out the locks that are beyond the scope.
         DataOp::TerraformState(request) => scope.check(request.key.as_bytes()),

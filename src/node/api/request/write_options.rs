@@ -52,7 +52,7 @@ pub struct WriteOptions {
     pub keeps_expiry: bool,
     /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
     pub any_of: Vec<Version>,
-    /// The value of `X-KV-Until`. A put that arrives after this time is refused.
+    /// The value of `X-KV-Until`. A put or a batch that arrives after this time is refused.
     pub until_ms: Option<NonZeroU64>,
     /// The hash of the `Idempotency-Key`.
     pub idempotency_key: Option<u64>,
@@ -90,7 +90,7 @@ pub(crate) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
 /// Returns the time in `X-KV-Until`, if the header fields have one.
 fn parse_until(head_fields: &[u8]) -> Result<Option<NonZeroU64>, ApiError> {
     let mut times =
-        fields::values(head_fields, super::routes::UNTIL).map(|text| NonZeroU64::new(parse_expiry_time(text)?));
+        fields::values(head_fields, fields::UNTIL_FIELD).map(|text| NonZeroU64::new(parse_expiry_time(text)?));
     match (times.next(), times.next()) {
         (None, _) => Ok(None),
         // A late attempt would be told that nothing was written, although an earlier one may have succeeded.

@@ -81,7 +81,7 @@ pub(crate) enum ApiError {
     BadCondition(&'static str),
     /// The value does not meet the `If-Match` condition of a read.
     Unmatched,
-    /// A put has arrived after the time in its `X-KV-Until`.
+    /// A put or a batch has arrived after the time in its `X-KV-Until`.
     TooLate,
     /// The range of a read has no byte of the value, which has this length.
     BeyondValue {

@@ -112,5 +112,6 @@ fn record_write(core: &Core, id: TransactionId, entry: OwnedEntry, reply_to: Rep
         shard: hash.shard(core.shards.owners.shards()),
         needed: Required::majority(core.replicas().replication_factor()),
         epoch: core.replicas().epoch(),
+        until_ms: None,
     }
 }

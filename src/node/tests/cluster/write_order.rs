@@ -4,6 +4,7 @@ use super::*;
 use crate::base::bugs::{self, Bug};
 use crate::base::test_size::seeds;
 use crate::http::Method;
+use crate::node::tests::client::put_all;
 
 #[test]
 fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
@@ -28,6 +29,24 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
         assert_eq!(cluster.request(A, &put("other", "1")), "200 OK");
         assert_eq!(cluster.request(A, &put_with("w=1", "other", "2")), "200 OK");
         assert_eq!(cluster.request(A, &get("/kv/other")), "200 2");
+    }
+}
+
+/// A member that freezes during the version query is in the same position as this one, whose peers are far away.
+#[test]
+fn a_batch_gets_no_version_after_its_time_limit() {
+    let cluster = with_majorities(0).started();
+    for peer in [B, C] {
+        cluster.world.delay_link(ip_of(peer), ip_of(A), Duration::from_millis(300));
+    }
+    cluster.world.run_for(Duration::from_secs(5));
+    for (left_ms, status, rows) in [(-1000, "412", 0), (200, "503", 0), (5000, "200", 40)] {
+        let until_ms = cluster.client.wall_ms().saturating_add_signed(left_ms);
+        let field = format!("\r\nX-KV-Until: {until_ms}\r\n");
+        let batch = put_all("?w=2", (0..40).map(|n| format!("k{n}"))).replacen("\r\n", &field, 1);
+        let answer = cluster.request(A, &batch);
+        assert!(answer.starts_with(status), "{answer}");
+        assert_eq!(cluster.request(B, &get("/scan?prefix=k")).matches("\"k").count(), rows);
     }
 }
 
