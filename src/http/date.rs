@@ -18,6 +18,12 @@ pub struct Date {
     lines: [u8; LINES_BYTES],
 }
 
+/// Parses the value of `Date` into milliseconds since 1970.
+pub(crate) fn parse_ms(text: &[u8]) -> Option<u64> {
+    let time = httpdate::parse_http_date(str::from_utf8(text).ok()?).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs() * 1000)
+}
+
 impl Date {
     /// `wall_ms`: milliseconds since 1970.
     #[must_use]

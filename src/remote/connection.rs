@@ -12,8 +12,8 @@ use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::http::Method;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
-use crate::http::fields;
 use crate::http::query::decode_path;
+use crate::http::{date, fields};
 use crate::rt::threaded::Clock;
 use crate::rt::threaded::net::Sockets;
 
@@ -59,6 +59,8 @@ pub(crate) struct LastFields {
     pub skipped: Vec<(String, String)>,
     /// True for `X-Content-Type-Options: nosniff`, which every node sends and proxies pass on.
     pub has_nosniff: bool,
+    /// The value of `Date`, in milliseconds since 1970. It is rounded down to a second.
+    pub date_ms: Option<u64>,
 }
 
 /// A response, with the headers that clients of kvstore use.
@@ -380,7 +382,8 @@ impl LastFields {
         let next_window = answer.field("x-kv-next-window").map(decode);
         let cursor = answer.field("x-kv-cursor").map(Vec::from);
         let has_nosniff = answer.field("x-content-type-options") == Some(b"nosniff");
-        LastFields { version, read_time, cursor, next_window, skipped, has_nosniff }
+        let date_ms = answer.field("date").and_then(date::parse_ms);
+        LastFields { version, read_time, cursor, next_window, skipped, has_nosniff, date_ms }
     }
 }
 

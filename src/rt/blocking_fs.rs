@@ -93,7 +93,11 @@ pub(crate) fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = fs::File::create(&tmp)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&tmp, path)?;
+    rename_durably(&tmp, path)
+}
+
+fn rename_durably(from: &Path, path: &Path) -> io::Result<()> {
+    fs::rename(from, path)?;
     // A bare name is in the current directory.
     let dir = match path.parent() {
         Some(dir) if dir != Path::new("") => dir,
@@ -135,6 +139,21 @@ impl AppendFile {
         if file.metadata()?.len() == 0 { Ok(AppendFile(file)) } else { Err(io::Error::other("it already has content")) }
     }
 
+    /// Atomically and durably replaces `path` by a file with `lines`, which only its owner may read.
+    pub(crate) fn replace(path: &Path, lines: impl Iterator<Item = String>) -> io::Result<AppendFile> {
+        let tmp = temp_path(path);
+        let file = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(&tmp)?;
+        file.set_len(0)?;
+        let mut writer = io::BufWriter::new(file);
+        for line in lines {
+            writer.write_all(line.as_bytes())?;
+        }
+        let file = writer.into_inner()?;
+        file.sync_all()?;
+        rename_durably(&tmp, path)?;
+        Ok(AppendFile(file))
+    }
+
     /// Opens a regular file, which may be read first.
     pub(crate) fn open(path: &Path) -> io::Result<AppendFile> {
         let file = fs::OpenOptions::new().read(true).append(true).open(path)?;
@@ -158,6 +177,10 @@ impl AppendFile {
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all(bytes)
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
     }
 }
 

@@ -19,13 +19,23 @@ pub(in crate::cli) struct Progress {
     printed_at: Instant,
     /// True if the cursor is at the end of a progress line that will be overwritten.
     has_open_line: bool,
+    /// True while progress is not worth a line in a log, because the command has no end that it could approach.
+    pub(super) is_for_terminal_only: bool,
     pub(super) rows: u64,
     bytes: u64,
 }
 
 impl Progress {
     pub(in crate::cli) fn start(quiet: bool) -> Progress {
-        Progress { quiet, clock: Clock::start(), printed_at: Instant(0), has_open_line: false, rows: 0, bytes: 0 }
+        Progress {
+            quiet,
+            clock: Clock::start(),
+            printed_at: Instant(0),
+            has_open_line: false,
+            is_for_terminal_only: false,
+            rows: 0,
+            bytes: 0,
+        }
     }
 
     /// Counts finished rows and their bytes. `key` is the key of the last row.
@@ -49,7 +59,8 @@ impl Progress {
     }
 
     pub(super) fn is_due(&self) -> bool {
-        !self.quiet && self.clock.now() >= self.printed_at + INTERVAL
+        let is_shown = !self.is_for_terminal_only || std::io::stderr().is_terminal();
+        !self.quiet && is_shown && self.clock.now() >= self.printed_at + INTERVAL
     }
 
     /// Prints a progress line immediately.

@@ -24,7 +24,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::Method;
 use crate::http::client::put_query_value;
-use crate::http::fields::PREFIX_LENGTH_FIELD;
+use crate::http::fields::{PREFIX_LENGTH_FIELD, UNTIL_FIELD};
 use crate::remote::connection::{Connection, LastFields, Response};
 use crate::remote::{Request, Server};
 use crate::rt::linux::random_u64;
@@ -33,6 +33,9 @@ use crate::rt::threaded::Clock;
 /// The initial and the maximum backoff before a request is retried.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// The name and the value of a header field.
+type NumberField = (&'static str, u64);
 
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(crate) struct Client {
@@ -234,18 +237,24 @@ impl Client {
 
     /// Sends the items of a batch, if there are any. If they delete the keys of a prefix, the node logs that.
     pub(crate) fn batch<T: Serialize>(&mut self, items: &[T], deleted_prefix: Option<&[u8]>) -> Result<(), Error> {
-        self.send_items(items.iter().collect(), deleted_prefix)
+        let field = deleted_prefix.map(|prefix| (PREFIX_LENGTH_FIELD, prefix.len() as u64));
+        self.send_items(items.iter().collect(), field)
     }
 
-    fn send_items<T: Serialize>(&mut self, mut items: Vec<&T>, deleted_prefix: Option<&[u8]>) -> Result<(), Error> {
+    /// Like [`Client::batch`], but the nodes refuse the items after the time `until_ms` of their clocks.
+    pub(crate) fn batch_until<T: Serialize>(&mut self, items: &[T], until_ms: u64) -> Result<(), Error> {
+        self.send_items(items.iter().collect(), Some((UNTIL_FIELD, until_ms)))
+    }
+
+    fn send_items<T: Serialize>(&mut self, mut items: Vec<&T>, field: Option<NumberField>) -> Result<(), Error> {
         let mut pause = BACKOFF_MIN;
         while !items.is_empty() {
-            let request = self.batch_request(&items, deleted_prefix);
+            let request = self.batch_request(&items, field);
             let Err(error) = self.call(request, RequestKind::Write) else { break };
             // By default, nginx refuses a body of more than 1 MiB.
             if error.status() == Some(413) && error.kind == Kind::NotDone && items.len() > 1 {
                 let second_half = items.split_off(items.len() / 2);
-                self.send_items(items, deleted_prefix)?;
+                self.send_items(items, field)?;
                 items = second_half;
                 continue;
             }
@@ -258,11 +267,13 @@ impl Client {
         Ok(())
     }
 
-    fn batch_request(&self, items: &[impl Serialize], deleted_prefix: Option<&[u8]>) -> Request {
+    fn batch_request(&self, items: &[impl Serialize], field: Option<NumberField>) -> Request {
         let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
         let target = self.with_consistency("/batch".to_owned(), "w", self.options.w);
-        let length = deleted_prefix.map(|prefix| prefix.len().to_string());
-        let mut request = Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
+        let mut request = Request::new(Method::Post, target);
+        if let Some((name, number)) = field {
+            request = request.with(name, Some(&number.to_string()));
+        }
         request.body = Some(body.expect("batch items always serialize"));
         request
     }

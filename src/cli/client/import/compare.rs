@@ -9,6 +9,7 @@ use serde_json::json;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::migration::Migration;
+use super::node_clock::NodeClock;
 use super::source::{Content, Ends, Entry, PAGE_KEYS_MAX, Source};
 use crate::base::limits::MGET_BODY_KEYS_MAX;
 use crate::base::quote::quoted;
@@ -19,8 +20,7 @@ use crate::cli::client::progress::Progress;
 use crate::cli::client::{NOT_FOUND, print, warn};
 use crate::http::Method;
 use crate::remote::Request;
-use crate::remote::client::{Client, Error, Options, RequestKind};
-use crate::rt::threaded::wall_ms;
+use crate::remote::client::{Client, Error, RequestKind};
 
 /// Expiry times that differ by at most this count as equal, because a source may report only the time that is left. A
 /// key that expires this soon may already be gone on one side.
@@ -30,15 +30,20 @@ const HYPERLOGLOG_HEADER_BYTES: usize = 16;
 struct Comparison<'a> {
     migration: &'a Migration,
     nodes: Client,
+    clock: NodeClock,
     progress: Progress,
     /// The number of keys with each kind of difference.
     counts: BTreeMap<&'static str, u64>,
 }
 
-pub(super) fn compare(source: &mut dyn Source, migration: &Migration, options: &Options) -> Result<(), StartError> {
-    let nodes = Client::from_settings(options.clone())?.for_bulk();
-    let progress = Progress::start(options.quiet);
-    let mut comparison = Comparison { migration, nodes, progress, counts: BTreeMap::new() };
+pub(super) fn compare(
+    source: &mut dyn Source,
+    migration: &Migration,
+    nodes: Client,
+    clock: NodeClock,
+) -> Result<(), StartError> {
+    let progress = Progress::start(nodes.options().quiet);
+    let mut comparison = Comparison { migration, nodes, clock, progress, counts: BTreeMap::new() };
     while source.scan(PAGE_KEYS_MAX, &mut |entries| comparison.check_entries(&entries))? {}
     if comparison.progress.rows == 0 {
         comparison.progress.clear_line();
@@ -53,7 +58,7 @@ pub(super) fn compare(source: &mut dyn Source, migration: &Migration, options: &
     progress.end("compared", "");
     let counts: Vec<_> = counts.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     let hint = "keys differ while the source is written to; an extra key is either deleted in the source, or that of \
-                another application";
+                another application; -exclude leaves keys out of the comparison";
     Err(StartError { exit: NOT_FOUND, ..StartError::new(format!("the copy differs: {}", counts.join(", ")), hint) })
 }
 
@@ -66,7 +71,7 @@ impl Comparison<'_> {
             bytes += row.key.len() + row.value.as_ref().map_or(0, Vec::len);
             rows.insert(row.key.clone(), Fingerprint::of(&row));
         })?;
-        let now_ms = wall_ms();
+        let now_ms = self.clock.now_ms();
         for entry in entries {
             let key = [self.migration.prefix.as_bytes(), &entry.key].concat();
             let copy = str::from_utf8(&key).ok().and_then(|key| rows.get(key));
@@ -85,18 +90,13 @@ impl Comparison<'_> {
     fn find_extra(&mut self, source: &mut dyn Source) -> Result<(), StartError> {
         let mut pages = Pages::new(&self.migration.target_range(), None, true);
         while let Some(page) = pages.next(&mut self.nodes)? {
-            let keys = page.keys()?;
+            let mut keys = page.keys()?;
+            keys.retain(|key| self.migration.covers(key));
             let source_keys: Vec<_> = keys.iter().map(|key| self.migration.source_key(key)).collect();
             let exist = source.exist(&source_keys)?;
             let unknown: Vec<_> = keys.iter().zip(exist).filter(|(_, exists)| !exists).map(|(key, _)| key).collect();
             // The second read leaves out what has expired or been deleted since the scan.
-            let mut extra = Vec::new();
-            read_rows(&mut self.nodes, &unknown, &mut |row| {
-                if !expires_soon(Fingerprint::of(&row).ends_ms, wall_ms()) {
-                    extra.push(row.key);
-                }
-            })?;
-            for key in extra {
+            for key in lasting_keys(&mut self.nodes, &unknown, self.clock)? {
                 self.report("extra", key.as_bytes(), "")?;
             }
             self.progress.add(0, 0, keys.last().map_or("", String::as_str));
@@ -161,6 +161,21 @@ fn difference(
         (ends, copy_ms) => ends.is_none() && copy_ms.is_none(),
     };
     (!is_expiry_equal).then_some(("different", "expiry"))
+}
+
+/// Returns those of the keys that have a value in kvstore, and are not about to expire.
+pub(super) fn lasting_keys(
+    nodes: &mut Client,
+    keys: &[impl serde::Serialize],
+    clock: NodeClock,
+) -> Result<Vec<String>, Error> {
+    let mut lasting = Vec::new();
+    read_rows(nodes, keys, &mut |row| {
+        if !expires_soon(Fingerprint::of(&row).ends_ms, clock.now_ms()) {
+            lasting.push(row.key);
+        }
+    })?;
+    Ok(lasting)
 }
 
 /// Passes the rows of those keys that have a value to `take`.

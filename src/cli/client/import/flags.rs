@@ -8,12 +8,12 @@ use std::time::Duration;
 use super::format::{Format, InputOptions};
 use super::migration::{Migration, Mode};
 use super::records::RecordKey;
-use super::source::{Address, SourceOptions, is_source_url};
+use super::source::{Address, Product, SourceOptions, is_source_url};
 use crate::base::condition::Condition;
 use crate::cli::StartError;
 use crate::cli::args::url::{ADDRESS_RULE, is_address_list};
 use crate::cli::args::{SINGLE_VALUED, usage_error};
-use crate::cli::client::shared_flags::{Connection, path, ttl};
+use crate::cli::client::shared_flags::{Bytes, Connection, bytes, count, path, ttl};
 use crate::cli::config::parse::integer;
 
 #[derive(clap::Args)]
@@ -52,8 +52,8 @@ pub(in crate::cli) struct Import {
     #[arg(long)]
     partial: bool,
     /// accept probable mistakes: a -key that is not unique, CSV rows that look like a header or like several rows, and
-    /// unknown CSV columns or rows above the header, which are left out; with -follow, keys beside an earlier copy that
-    /// the source lacks, and a Redis that hides its settings
+    /// unknown CSV columns or rows above the header, which are left out; with -follow, keys of other applications
+    /// under the prefix, and a Redis that forbids CONFIG GET or CLIENT TRACKING
     #[arg(long)]
     pub(super) force: bool,
     #[arg(long, value_name = "source")]
@@ -62,6 +62,12 @@ pub(in crate::cli) struct Import {
     /// read only the source's keys with this prefix
     #[arg(long, value_name = "prefix", group = SINGLE_VALUED)]
     from_prefix: Option<String>,
+    /// ignore the source's keys with this prefix; may be repeated
+    #[arg(long, value_name = "prefix", value_parser = bytes())]
+    exclude: Vec<Bytes>,
+    /// store each field of a hash as a key of its own: the hash's key, this separator, and the field
+    #[arg(long, value_name = "separator", group = SINGLE_VALUED)]
+    split_hashes: Option<String>,
     /// the file with the source's password [the variable SOURCE_PASSWORD]
     #[arg(long, value_name = "file")]
     from_password_file: Option<String>,
@@ -76,7 +82,16 @@ pub(in crate::cli) struct Import {
     from_key_file: Option<String>,
     /// with -from: keep the copy current until Ctrl-C, including deletions
     #[arg(long)]
-    follow: bool,
+    pub(super) follow: bool,
+    /// the file in which -follow lists the keys that it has copied [one in ~/.local/state/kvstore]
+    #[arg(long, value_name = "file", group = SINGLE_VALUED, value_parser = path())]
+    pub(super) state: Option<PathBuf>,
+    /// let -follow take all keys under its prefix in kvstore as copied, and delete those that the source lacks
+    #[arg(long)]
+    pub(super) adopt: bool,
+    /// let -follow delete this many keys at its start, even if they are much of the copy
+    #[arg(long, value_name = "number", value_parser = count)]
+    pub(super) allow_deletions: Option<u64>,
     /// with -from: store nothing, and list the keys that are missing, different or extra
     #[arg(long)]
     compare: bool,
@@ -108,6 +123,14 @@ impl Import {
             let hint = "kvstore import -from redis://HOST:PORT URL, where URL is that of a node";
             return Err(StartError::usage("the URL of Redis or etcd follows -from", hint));
         }
+        if !self.follow {
+            let of_follower = [
+                ("-state", self.state.is_some()),
+                ("-adopt", self.adopt),
+                ("-allow-deletions", self.allow_deletions.is_some()),
+            ];
+            refuse(of_follower, "goes with -follow")?;
+        }
         let files: Vec<_> = self.operands.iter().filter(|word| !is_address_list(&word.to_string_lossy())).collect();
         match (&files[..], &self.from[..]) {
             ([_, _, ..], _) => Err(StartError::usage("import reads one FILE", ADDRESS_RULE)),
@@ -124,6 +147,8 @@ impl Import {
             ("-follow", self.follow),
             ("-compare", self.compare),
             ("-from-prefix", self.from_prefix.is_some()),
+            ("-exclude", !self.exclude.is_empty()),
+            ("-split-hashes", self.split_hashes.is_some()),
             ("-from-password-file", self.from_password_file.is_some()),
         ];
         refuse(of_source.into_iter().chain(self.tls_flags()), "goes with -from")?;
@@ -173,14 +198,29 @@ impl Import {
         if self.from_cert_file.is_some() != self.from_key_file.is_some() {
             return Err(usage_error("a client certificate needs both -from-cert-file and -from-key-file"));
         }
-        let source = SourceOptions {
+        Ok(Migration { source: self.source_options(address)?, prefix: self.prefix.clone().unwrap_or_default(), mode })
+    }
+
+    fn source_options(&self, address: Address) -> Result<SourceOptions, StartError> {
+        let prefix = self.from_prefix.clone().unwrap_or_default();
+        if self.exclude.iter().any(|excluded| prefix.as_bytes().starts_with(excluded)) {
+            return Err(usage_error("-exclude leaves no key to read"));
+        }
+        if self.split_hashes.as_deref() == Some("") {
+            return Err(usage_error("-split-hashes needs a separator, such as :"));
+        }
+        if self.split_hashes.is_some() && address.product != Product::Redis {
+            return Err(usage_error("-split-hashes is for Redis, because etcd has no hashes"));
+        }
+        Ok(SourceOptions {
             address,
-            prefix: self.from_prefix.clone().unwrap_or_default(),
+            prefix,
+            excluded: self.exclude.clone(),
+            field_separator: self.split_hashes.clone(),
             password_file: self.from_password_file.clone(),
             ca_file: self.from_ca_file.clone(),
             certificate_files: self.from_cert_file.clone().zip(self.from_key_file.clone()),
-        };
-        Ok(Migration { source, prefix: self.prefix.clone().unwrap_or_default(), mode })
+        })
     }
 
     fn tls_flags(&self) -> [(&str, bool); 3] {

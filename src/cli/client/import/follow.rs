@@ -4,19 +4,23 @@
 //! One thread does all reads, and the loader stores rows in that order. So the last read of a key comes after its last
 //! change, and wins, whether it belongs to the copy or to an event.
 //!
-//! A key is deleted only if the source has named it, in an event or a scan. The follower remembers the keys that it has
-//! copied. After a broken connection it deletes those that the source no longer has, and then copies all again.
+//! Whenever events may be missing, for whatever reason, it begins again as after a start: it subscribes, deletes the
+//! copied keys that have vanished unless they are many, and copies all others.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Once;
 use std::time::Duration;
 
+use super::cause::Cause;
+use super::copied_keys::{self, CopiedKeys};
 use super::copy::Copier;
-use super::key_set::{KeySet, Keys};
-use super::source::{Content, Entry, PAGE_KEYS_MAX, Source, SourceError};
-use crate::base::quote::quoted;
+use super::migration::Migration;
+use super::node_clock::NodeClock;
+use super::source::{self, Access, Content, Entry, Scope, Source, SourceError};
+use super::sweep::{Sweep, Tally};
+use super::{Import, bounded_batch, warn_of};
 use crate::base::time::Instant;
-use crate::cli::client::pages::Pages;
 use crate::cli::client::progress::erase_line;
 use crate::cli::client::{not_done, warn};
 use crate::cli::{StartError, print_to};
@@ -24,7 +28,7 @@ use crate::remote::client::{Client, Options};
 use crate::rt::linux::raise_on_signals;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::threads::tick_during;
-use crate::rt::threaded::{Clock, sleep, wall_ms};
+use crate::rt::threaded::{Clock, sleep};
 
 /// The pause after a round that has found no change.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
@@ -32,76 +36,170 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// How long changes may be waiting before the follower says that it is behind.
 const LAG_MAX: Duration = Duration::from_secs(5);
 const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the changes of a value that is too large wait, because each look at it costs the source megabytes.
+const TOO_LARGE_PAUSE: Duration = Duration::from_secs(30);
+/// How often the nodes are asked for the time, because clocks drift.
+const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
 
 const LAG_WARNING: &str = "the copy is behind, because the source changes too fast, or it or kvstore is slow to answer";
 const CUTOVER_HINT: &str = "to switch, stop the source's writers, run -compare, and stop this command with Ctrl-C \
     before anything else writes these keys in kvstore, because it would overwrite or delete them";
 
-enum Stage {
-    /// Deleting those of the keys copied before a broken connection that the source no longer has.
-    Verifying(Keys),
-    Copying,
-    Following,
-}
-
 struct Follower<'a> {
-    source: &'a mut dyn Source,
-    target: Target<'a>,
-    stage: Stage,
+    import: &'a Import,
+    access: &'a Access,
+    /// The client for reads. The loader has its own.
+    nodes: Client,
+    copier: Copier<'a>,
+    copied: CopiedKeys,
+    /// The keys in kvstore that are not the follower's. `None` until it has looked for them.
+    foreign: Option<Tally>,
+    /// The value of `-allow-deletions` until the first sweep is done, and then 0.
+    allowed_deletions: u64,
+    /// The keys that have changed and are still to be read.
+    changed: BTreeSet<Vec<u8>>,
+    /// When each of the keys that were too large may be read again.
+    paused_until: BTreeMap<Vec<u8>, Instant>,
+    stop: Stop,
     clock: Clock,
     /// When the copy last had all changes. `None` until the follower says that it has caught up.
     current_at: Option<Instant>,
+    /// True once the source has answered this run or an earlier one. Until then, its address may be wrong.
+    has_reached_source: bool,
+    /// When the source's present trouble began.
+    broken_at: Option<Instant>,
 }
 
-/// The copy in kvstore.
-struct Target<'a> {
-    copier: Copier<'a>,
-    /// The keys that have a value in the copy, by their names in the source.
-    keys: KeySet,
-}
-
-/// Follows until a signal arrives. With `force`, keys that an earlier copy may have left behind are no error.
-pub(super) fn follow<'a>(
-    source: &'a mut dyn Source,
-    copier: Copier<'a>,
+/// Follows until a signal arrives.
+pub(super) fn follow(
+    import: &Import,
+    migration: &Migration,
+    access: &Access,
     options: &Options,
-    force: bool,
 ) -> Result<(), StartError> {
-    source.subscribe()?;
-    let mut target = Target { copier, keys: KeySet::new() };
-    target.adopt_earlier_copy(source, options, force)?;
-    target.copier.loader.confirm_address();
+    let mut nodes = Client::from_settings(options.clone())?.for_bulk();
+    let default_path = || copied_keys::default_path(&migration.identity(&nodes.options().nodes));
+    let path = import.state.clone().unwrap_or_else(default_path);
+    let copied = CopiedKeys::open(path, bounded_batch::window(options.timeout))?;
+    // An earlier run shows that the addresses are right, so silence is passing trouble.
+    nodes.has_reached_node = copied.earlier_window.is_some();
+    bounded_batch::check_support(&mut nodes)?;
+    let mut copier = Copier::new(import, migration, options, bounded_batch::retry(&mut nodes, NodeClock::ask)?)?;
+    copier.loader.confirm_address();
+    copier.loader.progress.note(&format!("the state file is {}", copied.path().display()));
+    if let Some(window) = copied.earlier_window {
+        // The previous follower may have been killed with a batch on its way.
+        sleep(bounded_batch::lifetime(window));
+    }
     let stop = Stop::default();
     raise_on_signals(&stop, || (), "error: stopped at once; the copy may lack the latest changes\n")
         .map_err(|error| not_done(StartError::new(format!("signals cannot be handled: {error}"), "ulimit -u")))?;
-    let mut follower = Follower { source, target, stage: Stage::Copying, clock: Clock::start(), current_at: None };
-    let followed = follower.run(&stop, options.timeout);
-    let Copier { loader, rejects, .. } = follower.target.copier;
-    loader.finish(rejects, followed)
+    let mut follower = Follower {
+        import,
+        access,
+        nodes,
+        copier,
+        has_reached_source: copied.earlier_window.is_some(),
+        copied,
+        foreign: None,
+        allowed_deletions: import.allow_deletions.unwrap_or(0),
+        changed: BTreeSet::new(),
+        paused_until: BTreeMap::new(),
+        stop,
+        clock: Clock::start(),
+        current_at: None,
+        broken_at: None,
+    };
+    let followed = follower.run(options.timeout);
+    let exception = followed.as_ref().ok().and_then(|scope| follower.exceptions(scope).into_iter().next());
+    let Copier { loader, rejects, .. } = follower.copier;
+    loader.finish(rejects, followed.map(drop))?;
+    exception.map_or(Ok(()), Err)
 }
 
 impl Follower<'_> {
-    fn run(&mut self, stop: &Stop, timeout: Duration) -> Result<(), StartError> {
+    /// Follows through any trouble of the source that passes within `timeout`. Returns what the last check has covered.
+    fn run(&mut self, timeout: Duration) -> Result<Scope, StartError> {
         loop {
-            let is_last = stop.is_raised();
-            match self.reported_round() {
-                Ok(true) if is_last => return Ok(()),
+            let why = match self.follow_subscription() {
+                Ok(scope) => return Ok(scope),
                 Err(SourceError::Failed(failure)) => return Err(failure),
-                _ if is_last => {
-                    let error = "stopped before the copy had caught up";
-                    return Err(not_done(StartError::new(error, "-compare lists what it lacks")));
-                }
-                Ok(_) => {}
-                Err(SourceError::Broken(why)) => self.reconnect(&why, stop, timeout)?,
+                Err(SourceError::Broken(why)) => why,
+            };
+            if !self.has_reached_source {
+                return Err(self.access.at_start(SourceError::Broken(why)));
+            }
+            if self.broken_at.is_none() {
+                self.warn(&format!("{why}; changes may be missing, so all keys are read again"));
+            }
+            self.current_at = None;
+            if self.clock.now() >= *self.broken_at.get_or_insert(self.clock.now()) + timeout {
+                return Err(SourceError::Broken(why).into());
+            }
+            self.check_not_stopped()?;
+            sleep(RECONNECT_PAUSE);
+        }
+    }
+
+    /// Subscribes, brings the copy up to date, and keeps it so until a signal arrives or events may be missing.
+    fn follow_subscription(&mut self) -> Result<Scope, SourceError> {
+        let source = &mut *source::open(self.access, self.copier.clock)?;
+        self.has_reached_source = true;
+        source.subscribe(self.import.force)?;
+        self.broken_at = None;
+        self.copier.loader.progress.is_for_terminal_only = false;
+        // Reading these would delete those that have vanished, before the sweep has counted them.
+        self.changed.clear();
+        self.sweep(source)?;
+        while source.scan(self.copier.page_keys, &mut |entries| self.apply(entries))? {
+            self.check_not_stopped()?;
+            self.fetch_changes(source, false)?;
+            self.read_changed(source, false)?;
+        }
+        self.copier.loader.progress.is_for_terminal_only = true;
+        loop {
+            let is_last = self.stop.is_raised();
+            let is_idle = self.reported_round(source, is_last)?;
+            if is_last {
+                return source.scope();
+            }
+            if is_idle {
+                sleep(IDLE_PAUSE);
             }
         }
     }
 
+    fn check_not_stopped(&self) -> Result<(), StartError> {
+        if !self.stop.is_raised() {
+            return Ok(());
+        }
+        let hint = "-compare lists what it lacks, and the same command resumes";
+        Err(not_done(StartError::new("stopped before the copy had caught up", hint)))
+    }
+
+    /// Deletes the copied keys that the source no longer has. If they are too many, it fails and changes nothing.
+    fn sweep(&mut self, source: &mut dyn Source) -> Result<(), SourceError> {
+        self.flush()?;
+        let Copier { migration, clock, .. } = self.copier;
+        let mut sweep = Sweep { migration, source, nodes: &mut self.nodes, clock };
+        if self.foreign.is_none() {
+            let foreign = sweep.find_foreign(&mut self.copied, self.import.adopt)?;
+            self.foreign = Some(if self.import.force { Tally::default() } else { foreign });
+        }
+        let vanished = sweep.find_vanished(&self.copied)?;
+        vanished.check(std::mem::take(&mut self.allowed_deletions))?;
+        self.copied.save()?;
+        for key in vanished.keys {
+            self.copied.begin_deletion(&key);
+            self.copier.write(key, Content::Absent);
+        }
+        Ok(())
+    }
+
     /// Does a round, and says when the copy has caught up or fallen behind. A round may wait long for a server, so
-    /// another thread watches the time.
-    fn reported_round(&mut self) -> Result<bool, SourceError> {
+    /// another thread watches the time. Returns true if nothing had changed.
+    fn reported_round(&mut self, source: &mut dyn Source, is_last: bool) -> Result<bool, SourceError> {
         let (clock, current_at) = (self.clock, self.current_at);
-        let started_at = clock.now();
         let warning = Once::new();
         let check_lag = || {
             if current_at.is_some_and(|at| clock.now() - at > LAG_MAX) {
@@ -111,161 +209,111 @@ impl Follower<'_> {
                 });
             }
         };
-        let has_caught_up = tick_during([()], LAG_CHECK_INTERVAL, |()| check_lag(), || self.round())?;
+        let will_claim = is_last || current_at.is_none();
+        let round = || {
+            let is_idle = self.fetch_changes(source, will_claim)?;
+            let fetched_at = clock.now();
+            self.read_changed(source, will_claim)?;
+            self.flush()?;
+            Ok::<_, SourceError>((fetched_at, is_idle))
+        };
+        let (fetched_at, is_idle) = tick_during([()], LAG_CHECK_INTERVAL, |()| check_lag(), round)?;
         check_lag();
         if warning.is_completed() {
             self.current_at = None;
-        } else if has_caught_up && clock.now() - started_at <= LAG_MAX && self.current_at.replace(started_at).is_none()
-        {
-            self.target.print_caught_up();
+        } else if clock.now() - fetched_at <= LAG_MAX && self.current_at.replace(fetched_at).is_none() {
+            self.print_caught_up(&source.scope()?);
         }
-        Ok(has_caught_up)
+        Ok(is_idle)
     }
 
-    /// Applies the waiting changes, and does one page of the current stage. Returns true if the copy has caught up.
-    fn round(&mut self) -> Result<bool, SourceError> {
-        let changes = self.source.changes()?;
-        let is_idle = changes.keys.is_empty();
-        self.source.read(Vec::from_iter(changes.keys), &mut |entries| self.target.apply(entries))?;
-        match &mut self.stage {
-            Stage::Verifying(earlier) => {
-                let keys = earlier.next_page(PAGE_KEYS_MAX).map_err(no_temporary_file)?;
-                if keys.is_empty() {
-                    self.stage = Stage::Copying;
-                }
-                self.target.delete_vanished(self.source, keys)?;
-            }
-            Stage::Copying => {
-                if !self.source.scan(self.target.copier.page_keys, &mut |entries| self.target.apply(entries))? {
-                    self.stage = Stage::Following;
-                }
-            }
-            Stage::Following => {
-                self.target.copier.loader.flush();
-                self.target.copier.loader.check()?;
-                if is_idle {
-                    sleep(IDLE_PAUSE);
-                }
-                return Ok(changes.is_complete);
-            }
+    /// Returns true if the source has no new change.
+    fn fetch_changes(&mut self, source: &mut dyn Source, will_claim: bool) -> Result<bool, SourceError> {
+        if self.copier.clock.age() > CLOCK_AGE_MAX {
+            self.copier.clock = bounded_batch::retry(&mut self.nodes, NodeClock::ask)?;
         }
-        Ok(false)
+        let keys = source.changes(self.copier.clock, will_claim)?;
+        let is_idle = keys.is_empty();
+        self.changed.extend(keys);
+        Ok(is_idle)
     }
 
-    /// Subscribes again, within `timeout`, and starts the search for what was missed.
-    fn reconnect(&mut self, why: &str, stop: &Stop, timeout: Duration) -> Result<(), StartError> {
-        self.target.warn(&format!("{why}; changes may be missing, so all keys are read again"));
-        self.current_at = None;
-        let deadline = self.clock.now() + timeout;
-        loop {
-            sleep(RECONNECT_PAUSE);
-            match self.source.subscribe() {
-                Ok(()) => break,
-                Err(SourceError::Broken(_)) if self.clock.now() < deadline && !stop.is_raised() => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        self.restart_verification().map_err(no_temporary_file)
+    fn read_changed(&mut self, source: &mut dyn Source, will_claim: bool) -> Result<(), SourceError> {
+        let now = self.clock.now();
+        self.paused_until.retain(|_, until| !will_claim && *until > now);
+        let keys = self.changed.extract_if(.., |key| !self.paused_until.contains_key(key)).collect();
+        source.read(keys, &mut |entries| self.apply(entries))
     }
 
-    fn restart_verification(&mut self) -> io::Result<()> {
-        if let Stage::Verifying(earlier) = &mut self.stage {
-            while let Some(key) = earlier.next_page(1)?.pop() {
-                self.target.keys.set(key, true)?;
-            }
-        }
-        self.stage = Stage::Verifying(self.target.keys.take()?);
-        Ok(())
-    }
-}
-
-impl Target<'_> {
     /// Makes the copy agree with the entries. A value that can no longer be stored must not leave its old one behind.
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), StartError> {
-        let now_ms = wall_ms();
+        let now_ms = self.copier.clock.now_ms();
+        let mut rows = Vec::new();
         for mut entry in entries {
             if let Some(cause) = self.copier.migration.obstacle(&entry, now_ms) {
-                if let Some(example) = self.copier.rejects.add_key(&entry.key, cause)? {
-                    self.warn(&format!("{example} is left out, because {}", cause.text()));
-                }
+                self.leave_out(&entry.key, cause)?;
                 entry.content = Content::Absent;
             }
-            let has_value = entry.content != Content::Absent;
-            if self.copier.write(&entry.key, entry.content) {
-                self.keys.set(entry.key, has_value).map_err(no_temporary_file)?;
+            let Ok(key) = self.copier.migration.target_key(&entry.key) else { continue };
+            if entry.content != Content::Absent {
+                self.copied.insert(&key);
+            } else if !self.copied.begin_deletion(&key) {
+                continue;
             }
+            rows.push((key, entry.content));
+        }
+        self.copied.save()?;
+        for (key, content) in rows {
+            self.copier.write(key, content);
         }
         self.copier.loader.check()
     }
 
-    /// Deletes those of the copied `keys` that the source no longer has.
-    fn delete_vanished(&mut self, source: &mut dyn Source, keys: Vec<Vec<u8>>) -> Result<(), SourceError> {
-        // The keys are remembered first, because the connection may break again.
-        for key in &keys {
-            self.keys.set(key.clone(), true).map_err(no_temporary_file)?;
+    fn leave_out(&mut self, key: &[u8], cause: Cause) -> Result<(), StartError> {
+        if cause == Cause::TooLarge {
+            self.paused_until.insert(key.to_vec(), self.clock.now() + TOO_LARGE_PAUSE);
         }
-        let exist = source.exist(&keys)?;
-        let vanished = keys.into_iter().zip(exist).filter(|(_, exists)| !exists);
-        Ok(self.apply(vanished.map(|(key, _)| Entry { key, content: Content::Absent }).collect())?)
-    }
-
-    /// Examines the keys that kvstore already has. Those that the source has too show that it was copied before. Any
-    /// others may then have been deleted in the source since, but cannot be told from another application's.
-    fn adopt_earlier_copy(
-        &mut self,
-        source: &mut dyn Source,
-        options: &Options,
-        force: bool,
-    ) -> Result<(), StartError> {
-        let migration = self.copier.migration;
-        let mut nodes = Client::from_settings(options.clone())?.for_bulk();
-        let mut pages = Pages::new(&migration.target_range(), None, true);
-        let mut was_copied = false;
-        let mut others = 0_u64;
-        let mut example = None;
-        while let Some(page) = pages.next(&mut nodes)? {
-            let keys = page.keys()?;
-            let source_keys: Vec<_> = keys.iter().map(|key| migration.source_key(key)).collect();
-            for (key, exists) in keys.iter().zip(source.exist(&source_keys)?) {
-                if exists {
-                    was_copied = true;
-                    self.keys.set(migration.source_key(key), true).map_err(no_temporary_file)?;
-                } else {
-                    others += 1;
-                    example.get_or_insert_with(|| quoted(key.as_bytes()));
-                }
-            }
+        if let Some(example) = self.copier.rejects.add_key(key, cause)? {
+            self.warn(&format!("{example} is left out, because {}", cause.text()));
         }
-        let Some(example) = example else { return Ok(()) };
-        let found = format!("keys that the source lacks ({others}, such as {example})");
-        if was_copied && !force {
-            return Err(not_done(StartError::new(
-                format!("kvstore has an earlier copy, and {found}, which may have been deleted there since"),
-                "nothing was changed; -compare lists them as extra; delete them or the whole copy, or pass -force if \
-                 they are another application's",
-            )));
-        }
-        self.warn(&format!("kvstore has {found}; they stay, and -compare lists them as extra"));
         Ok(())
     }
 
-    fn print_caught_up(&mut self) {
-        let exceptions = match self.copier.rejects.count() {
-            0 => String::new(),
-            count => format!(", except for {count} left out"),
-        };
+    /// Waits until all rows are stored.
+    fn flush(&mut self) -> Result<(), StartError> {
+        self.copier.loader.flush();
+        self.copier.loader.check()?;
+        if self.copied.finish_deletions() {
+            self.copied.save()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the reasons why the copy may differ from the primary, apart from the keys that are left out.
+    fn exceptions(&self, scope: &Scope) -> Vec<StartError> {
+        let foreign = self.foreign.as_ref().map_or(Ok(()), Tally::check_no_foreign);
+        [scope.check_primary(), scope.check_databases(), foreign].into_iter().filter_map(Result::err).collect()
+    }
+
+    fn print_caught_up(&mut self, scope: &Scope) {
         self.copier.loader.progress.clear_line();
         self.copier.warn_if_empty();
-        print_to(&mut io::stderr(), &format!("caught up{exceptions}; following changes\nhint: {CUTOVER_HINT}\n"));
+        let exceptions = self.exceptions(scope);
+        exceptions.iter().for_each(warn_of);
+        let mut claim = "caught up".to_owned();
+        if scope.primary.is_some() {
+            claim += " only with the replica";
+        } else if !exceptions.is_empty() {
+            claim += " only as far as the warning says";
+        }
+        if self.copier.rejects.count() > 0 {
+            claim += &format!(", except for {} left out", self.copier.rejects.count());
+        }
+        print_to(&mut io::stderr(), &format!("{claim}; following changes\nhint: {CUTOVER_HINT}\n"));
     }
 
     fn warn(&mut self, text: &str) {
         self.copier.loader.progress.clear_line();
         warn(false, text);
     }
-}
-
-fn no_temporary_file(error: io::Error) -> StartError {
-    let error = format!("the list of copied keys cannot be kept: {error}");
-    not_done(StartError::new(error, "the copy is no longer current; TMPDIR needs room for the keys"))
 }

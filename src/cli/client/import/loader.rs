@@ -37,11 +37,21 @@ pub(super) struct Loader {
     /// When `next` stops waiting for more input.
     due: Instant,
     pacer: Option<GroupPacer>,
-    if_absent: bool,
+    writing: Writing,
     skipped: SkippedRows,
     pub(super) progress: Progress,
     /// Why a group was not stored. No later group is sent.
     failure: Option<StartError>,
+}
+
+/// How rows are stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writing {
+    /// In batches, none of which is repeated after an unknown outcome.
+    Once,
+    /// In batches that are repeated, because nobody else writes a follower's keys.
+    UntilStored,
+    IfAbsent,
 }
 
 struct Sent {
@@ -52,9 +62,14 @@ struct Sent {
 
 impl Loader {
     pub(super) fn new(options: &Options, import: &Import) -> Result<Loader, StartError> {
+        let writing = match (import.follow, import.condition) {
+            (true, _) => Writing::UntilStored,
+            (false, Some(_)) => Writing::IfAbsent,
+            (false, None) => Writing::Once,
+        };
         Ok(Loader {
             options: options.clone(),
-            senders: if import.is_dry_run { Vec::new() } else { senders(options)? },
+            senders: if import.is_dry_run { Vec::new() } else { senders(options, writing)? },
             level: ConsistencyLevel::Default,
             is_dry_run: import.is_dry_run,
             sending: None,
@@ -63,7 +78,7 @@ impl Loader {
             clock: Clock::start(),
             due: Instant(0),
             pacer: import.rate.filter(|_| !import.is_dry_run).map(GroupPacer::new),
-            if_absent: import.condition.is_some(),
+            writing,
             skipped: SkippedRows::default(),
             failure: None,
         })
@@ -89,7 +104,8 @@ impl Loader {
         self.flush();
         self.level = level;
         let w = if let ConsistencyLevel::Exactly(replicas) = level { u8::try_from(replicas).ok() } else { None };
-        self.senders = senders(&Options { w, consistency: level.name().map(str::to_owned), ..self.options.clone() })?;
+        let options = Options { w, consistency: level.name().map(str::to_owned), ..self.options.clone() };
+        self.senders = senders(&options, self.writing)?;
         Ok(())
     }
 
@@ -127,10 +143,10 @@ impl Loader {
             sleep(pacer.pause_before(group.rows(), self.clock.now()));
         }
         let mut senders = std::mem::take(&mut self.senders);
-        let if_absent = self.if_absent;
+        let writing = self.writing;
         self.sending = Some(Background::start(move || {
             let batches = senders.iter_mut().zip(&group.batches);
-            let results = threads::each(batches, |(sender, rows)| send_rows(sender, rows, if_absent), || ());
+            let results = threads::each(batches, |(sender, rows)| send_rows(sender, rows, writing), || ());
             Sent { senders, group, results }
         }));
     }
@@ -167,7 +183,7 @@ impl Loader {
         self.progress.rows -= expired + present;
         let more = match expired + present {
             0 => String::new(),
-            _ if self.if_absent => format!("; left out: {expired} ended, {present} present"),
+            _ if self.writing == Writing::IfAbsent => format!("; left out: {expired} ended, {present} present"),
             _ => format!("; deleted the keys of rows that had expired: {expired}"),
         };
         self.progress.end(if self.is_dry_run { "would import" } else { "imported" }, &more);
@@ -200,8 +216,13 @@ fn group_failure(group: &BatchGroup, error: Error) -> StartError {
     explain(error, &hint)
 }
 
-fn senders(options: &Options) -> Result<Vec<Client>, StartError> {
-    (0..IMPORT_BATCHES).map(|_| Ok(Client::from_settings(options.clone())?.for_bulk())).collect()
+fn senders(options: &Options, writing: Writing) -> Result<Vec<Client>, StartError> {
+    let sender = |_| {
+        let client = Client::from_settings(options.clone())?.for_bulk();
+        // A batch that has waited for its token's rate needs a new time limit.
+        Ok(if writing == Writing::UntilStored { client.without_rate_wait() } else { client })
+    };
+    (0..IMPORT_BATCHES).map(sender).collect()
 }
 
 /// An input that has the rows so far stored when it stalls. A pipe may stall in the middle of a row, so this cannot be

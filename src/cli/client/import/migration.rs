@@ -1,5 +1,9 @@
 //! Pure. What `kvstore import -from` is asked to do, and how a key of the source becomes a row.
 
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
 use super::cause::Cause;
 use super::source::{Content, Entry, SourceOptions};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -36,6 +40,18 @@ impl Migration {
     /// Returns the keys in kvstore that the copy may occupy.
     pub(super) fn target_range(&self) -> Range {
         Range { prefix: [&*self.prefix, &self.source.prefix].concat().into_bytes(), ..Range::default() }
+    }
+
+    /// True if a key of kvstore belongs to the part of the source that is copied.
+    pub(super) fn covers(&self, key: &str) -> bool {
+        key.strip_prefix(&self.prefix).is_some_and(|key| self.source.selects(key.as_bytes()))
+    }
+
+    /// Describes what is copied where. Followers with the same description share a state file.
+    pub(super) fn identity(&self, nodes: &[String]) -> String {
+        let SourceOptions { address, prefix, .. } = &self.source;
+        let nodes = BTreeSet::from_iter(nodes);
+        json!([address.authority, address.database.unwrap_or(0), prefix, self.prefix, nodes]).to_string()
     }
 
     /// Returns the warning for a source in which nothing was found. A copy of nothing would even compare as equal.

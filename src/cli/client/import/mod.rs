@@ -1,8 +1,10 @@
 //! `kvstore import`: stores the rows of a file, or the keys of a running Redis or etcd, as new writes.
 
 mod batches;
+mod bounded_batch;
 mod cause;
 mod compare;
+mod copied_keys;
 mod copy;
 mod csv;
 mod decoder;
@@ -15,15 +17,16 @@ mod format;
 pub(in crate::cli) mod fuzz;
 mod json;
 mod json_text;
-mod key_set;
 mod loader;
 mod migration;
 mod ndjson;
+mod node_clock;
 mod rate;
 mod records;
 mod rejects;
 mod rows;
 mod source;
+mod sweep;
 
 use std::cell::RefCell;
 use std::io::IsTerminal;
@@ -40,13 +43,15 @@ use self::copy::Copier;
 pub(in crate::cli) use self::flags::Import;
 use self::flags::Origin;
 use self::format::InputOptions;
-use self::loader::{FlushingInput, Loader};
+use self::loader::{FlushingInput, Loader, Writing};
 use self::migration::{Migration, Mode};
+use self::node_clock::{NodeClock, last_date_ms};
 use self::records::RecordKey;
 use self::rejects::Rejects;
+use self::source::Access;
 use super::ndjson::{Expiry, Row};
 use super::shared_flags::{BULK_TIMEOUT, CONSISTENCY, TOKEN_NOTE, URLS, quiet};
-use super::{not_done, warn};
+use super::{not_done, print_hint, warn};
 use crate::base::condition::Condition;
 use crate::base::hash::Map;
 use crate::base::limits::IMPORT_BATCH_ROWS;
@@ -77,7 +82,7 @@ impl Command for Import {
             "To move in: start -follow, stop the source's writers, run -compare, stop the follower, and only then let \
              the application write to kvstore.",
             TOKEN_NOTE,
-            "Exit codes: 0 done, 1 done except for what is reported as left out, or -compare has found differences, 2 \
+            "Exit codes: 0 done, 1 done except for what is reported, or -compare has found differences, 2 \
              usage, 3 not done or only partly done, 4 unknown: some rows may be stored, and were not sent again",
         ],
         ..Help::CLIENT
@@ -149,13 +154,31 @@ fn open(file: Option<&Path>) -> Result<Input, StartError> {
 }
 
 fn migrate(import: &Import, migration: &Migration, options: &Options) -> Result<(), StartError> {
-    let force = import.force;
-    let source = &mut *source::open(&migration.source, options.timeout, force)?;
-    match migration.mode {
-        Mode::Copy => copy::copy(source, Copier::new(import, migration, options)?),
-        Mode::Follow => follow::follow(source, Copier::new(import, migration, options)?, options, force),
-        Mode::Compare => compare::compare(source, migration, options),
+    let access = Access::load(&migration.source, options.timeout)?;
+    if migration.mode == Mode::Follow {
+        return follow::follow(import, migration, &access, options);
     }
+    let connect = || Client::from_settings(options.clone()).map(Client::for_bulk);
+    let clock = if import.is_dry_run { NodeClock::local() } else { NodeClock::ask(&mut connect()?)? };
+    let source = &mut *source::open(&access, clock).map_err(|error| access.at_start(error))?;
+    let scope = source.scope()?;
+    let outcome = if migration.mode == Mode::Compare {
+        scope.check_primary().map_err(not_done)?;
+        compare::compare(source, migration, connect()?, clock)
+    } else {
+        copy::copy(source, Copier::new(import, migration, options, clock)?)
+    };
+    let databases = scope.check_databases();
+    if let (Err(_), Err(second_error)) = (&outcome, &databases) {
+        warn_of(second_error);
+    }
+    outcome.and(databases)
+}
+
+/// Prints a failure that does not end the command.
+fn warn_of(failure: &StartError) {
+    warn(false, &failure.error);
+    print_hint(false, &failure.hint);
 }
 
 fn import_file(
@@ -166,7 +189,7 @@ fn import_file(
 ) -> Result<(), StartError> {
     let input = open(file)?;
     let loader = RefCell::new(Loader::new(options, import)?);
-    let mut rejects = Rejects::new(import.rejects.as_deref())?;
+    let mut rejects = Rejects::new(import.rejects.as_deref(), false)?;
     let mut read = read_rows(FlushingInput { input, loader: &loader }, import, reading, &mut rejects).map_err(not_done);
     if let Err(failure) = &mut read
         && import.is_dry_run
@@ -237,21 +260,28 @@ fn check_row(row: &Row, input: &InputOptions, key_hashes: &mut Map<u64, ()>) -> 
     Ok(())
 }
 
-/// Stores rows, one request at a time.
-fn send_rows(nodes: &mut Client, rows: &[Row], if_absent: bool) -> Result<SkippedRows, Error> {
+/// Stores rows, one request at a time. The nodes decide which rows have expired, because this machine's clock may be
+/// wrong.
+fn send_rows(nodes: &mut Client, rows: &[Row], writing: Writing) -> Result<SkippedRows, Error> {
     let mut skipped = SkippedRows::default();
     for chunk in rows.chunks(IMPORT_BATCH_ROWS) {
-        if if_absent {
-            put_absent(nodes, chunk, &mut skipped)?;
-        } else {
-            write_batch(nodes, chunk, &mut skipped)?;
+        let items = || Vec::from_iter(chunk.iter().map(Item::of));
+        match writing {
+            Writing::Once => nodes.batch(&items(), None)?,
+            Writing::UntilStored => bounded_batch::send(nodes, &items())?,
+            Writing::IfAbsent => {
+                put_absent(nodes, chunk, &mut skipped)?;
+                continue;
+            }
         }
+        let now_ms = last_date_ms(nodes);
+        skipped.expired += chunk.iter().filter(|row| has_expired(row, now_ms)).count() as u64;
     }
     Ok(skipped)
 }
 
-fn has_expired(row: &Row) -> bool {
-    matches!(row.expiry, Expiry::At(ends_ms) if ends_ms <= wall_ms())
+fn has_expired(row: &Row, now_ms: u64) -> bool {
+    row.value.is_some() && matches!(row.expiry, Expiry::At(ends_ms) if ends_ms <= now_ms)
 }
 
 /// Stores the rows whose keys have no value.
@@ -261,10 +291,6 @@ fn put_absent(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Re
             skipped.present += 1;
             continue;
         };
-        if has_expired(row) {
-            skipped.expired += 1;
-            continue;
-        }
         let ttl = match row.expiry {
             Expiry::Unspecified | Expiry::Implied => None,
             Expiry::Never => Some(Ttl::Remove),
@@ -274,22 +300,9 @@ fn put_absent(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Re
         let options = WriteOptions { condition: Some(Condition::Absent), if_present: false, ttl };
         match nodes.put(row.key.as_bytes(), bytes.clone(), options) {
             Err(failure) if failure.kind == Kind::ConditionFailed => skipped.present += 1,
-            put => drop(put?),
+            Err(failure) => return Err(failure),
+            Ok(_) => skipped.expired += u64::from(has_expired(row, last_date_ms(nodes))),
         }
     }
     Ok(())
-}
-
-fn write_batch(nodes: &mut Client, rows: &[Row], skipped: &mut SkippedRows) -> Result<(), Error> {
-    let mut items = Vec::new();
-    for row in rows {
-        if row.value.is_some() && has_expired(row) {
-            // As in `/batch`, the key's earlier value must not outlive the row.
-            skipped.expired += 1;
-            items.push(Item { key: &row.key, delete: true, ..Item::default() });
-        } else {
-            items.push(Item::of(row));
-        }
-    }
-    nodes.batch(&items, None)
 }

@@ -1,7 +1,7 @@
 //! Counts what an import leaves out, by cause, and writes it to the file of `-rejects`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
@@ -36,8 +36,13 @@ struct Tally {
 }
 
 impl Rejects {
-    pub(super) fn new(path: Option<&Path>) -> Result<Rejects, StartError> {
-        let create = |path: &Path| match AppendFile::create(path) {
+    /// With `may_resume`, the file may be the list of an earlier run, which is replaced.
+    pub(super) fn new(path: Option<&Path>, may_resume: bool) -> Result<Rejects, StartError> {
+        let open = |path: &Path| match AppendFile::open(path) {
+            Ok(file) if may_resume && is_list(&file) => file.truncate(0).map(|()| file),
+            _ => AppendFile::create(path),
+        };
+        let create = |path: &Path| match open(path) {
             Ok(file) => Ok((path.to_owned(), file)),
             Err(error) => Err(StartError::usage(
                 format!("-rejects {}: {error}", path.display()),
@@ -119,4 +124,10 @@ impl Rejects {
         };
         Err(StartError { exit: NOT_FOUND, ..StartError::new(error, format!("{rest}; {list}")) })
     }
+}
+
+fn is_list(file: &AppendFile) -> bool {
+    const LINE_START: &[u8] = br#"{"cause":"#;
+    let mut start = [0; LINE_START.len()];
+    file.content().read_exact(&mut start).is_ok() && start == LINE_START
 }

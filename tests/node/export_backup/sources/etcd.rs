@@ -5,52 +5,88 @@ use base64::engine::general_purpose::STANDARD;
 use kvstore::rt::threaded::wall_ms;
 use serde_json::{Value, json};
 
-use super::{Model, Program, Proxy, TestNode, compare_with, model, stored};
+use super::{Model, Program, Relay, TestNode, compare_with, model, stored};
 use crate::client::Connection;
 use crate::ports::ports;
 use crate::process::{Run, free_port};
 use crate::test_ca::{Authority, replace};
 use crate::three_nodes::wait_until;
 
-struct Etcd {
-    _server: Program,
-    port: u16,
+const READY: &str = "ready to serve client requests";
+/// The programs of etcd 3.4, which `.ci/install` provides, and of a later release.
+pub(super) const PROGRAMS: [&str; 2] = ["etcd", concat!(env!("CARGO_MANIFEST_DIR"), "/target/etcd/etcd")];
+
+pub(super) struct Etcd {
+    server: Option<Program>,
+    program: &'static str,
+    line: String,
+    pub(super) port: u16,
     client: Connection,
+    /// The header line with a token, if one is needed.
+    authorization: String,
 }
 
 impl Etcd {
     /// `more_urls` are further URLs for clients, each after a comma.
     fn start(test_node: &TestNode, more_urls: &str, flags: &str) -> Option<Etcd> {
+        Etcd::start_program(PROGRAMS[0], test_node, more_urls, flags)
+    }
+
+    pub(super) fn start_program(
+        program: &'static str,
+        test_node: &TestNode,
+        more_urls: &str,
+        flags: &str,
+    ) -> Option<Etcd> {
         let [port, peer_port] = ports();
         let [url, peer] = [port, peer_port].map(|port| format!("http://127.0.0.1:{port}"));
         let line = format!(
             "--data-dir etcd --listen-client-urls {url}{more_urls} --advertise-client-urls {url} \
              --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster default={peer} \
-             --heartbeat-interval 20 --election-timeout 200 {flags}"
+             --heartbeat-interval 40 --election-timeout 200 {flags}"
         );
-        let server = Program::server("etcd", test_node.1.path(), &line, "ready to serve client requests")?;
-        Some(Etcd { _server: server, port, client: Connection::open(port).expect("it listens") })
+        let server = Some(Program::server(program, test_node.1.path(), &line, READY)?);
+        let client = Connection::open(port).expect("it listens");
+        Some(Etcd { server, program, line, port, client, authorization: String::new() })
+    }
+
+    pub(super) fn restart(&mut self, test_node: &TestNode, keeps_data: bool) {
+        self.server = None;
+        if !keeps_data {
+            std::fs::remove_dir_all(test_node.1.path().join("etcd")).expect("it had data");
+        }
+        self.server = Program::server(self.program, test_node.1.path(), &self.line, READY);
+        self.client = Connection::open(self.port).expect("it listens");
     }
 
     fn source(&self) -> String {
         format!("-from etcd://127.0.0.1:{}", self.port)
     }
 
-    fn call(&mut self, path: &str, body: Value) -> Value {
-        let answer = self.client.post(&format!("/v3/{path}"), body.to_string().as_bytes()).expect("an answer");
+    pub(super) fn call(&mut self, path: &str, body: Value) -> Value {
+        let answer =
+            self.client.request(&format!("POST /v3/{path}"), &self.authorization, body.to_string()).expect("an answer");
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
         serde_json::from_slice(&answer.body).expect("JSON")
     }
 
-    fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: u32) -> Value {
+    pub(super) fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: u32) -> Value {
         self.call("kv/put", json!({"key": STANDARD.encode(key), "value": STANDARD.encode(value), "lease": lease}))
     }
 
-    fn grant(&mut self, lease: u32, seconds: u32) {
+    pub(super) fn delete(&mut self, key: &str) {
+        self.call("kv/deleterange", json!({"key": STANDARD.encode(key)}));
+    }
+
+    pub(super) fn grant(&mut self, lease: u32, seconds: u32) {
         self.call("lease/grant", json!({"ID": lease, "TTL": seconds}));
     }
 
-    fn compact(&mut self) {
+    fn alarms(&mut self) -> Vec<Value> {
+        self.call("maintenance/alarm", json!({"action": "GET"}))["alarms"].as_array().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn compact(&mut self) {
         let revision = self.put("unrelated", "", 0)["header"]["revision"].clone();
         self.call("kv/compaction", json!({"revision": revision}));
     }
@@ -120,7 +156,7 @@ impl Writer {
             let number = self.random.u32(2..);
             self.model.remove(&key);
             match self.random.u32(..6) {
-                0 => drop(etcd.call("kv/deleterange", json!({"key": STANDARD.encode(&key)}))),
+                0 => etcd.delete(&key),
                 1 => {
                     etcd.grant(number, 600);
                     etcd.put(&key, "revoked", number);
@@ -142,8 +178,8 @@ fn a_follower_agrees_with_the_writer_after_a_cut_connection_and_a_compaction() {
     etcd.grant(Writer::LEASE, 600);
     let mut writer = Writer { random: fastrand::Rng::with_seed(1), model: model([("kept", b"1", false)]) };
     writer.write(&mut etcd, 100);
-    let proxy = Proxy::to(etcd.port);
-    let flags = format!("-from etcd://127.0.0.1:{} -from-prefix k -rate 200", proxy.port);
+    let relay = Relay::to(etcd.port);
+    let flags = format!("-from etcd://127.0.0.1:{} -from-prefix k -rate 200 -force", relay.port);
     let follower = Program::follower(&test_node, &flags);
     wait_until("caught up", || {
         writer.write(&mut etcd, 1);
@@ -152,8 +188,8 @@ fn a_follower_agrees_with_the_writer_after_a_cut_connection_and_a_compaction() {
     writer.write(&mut etcd, 30);
     wait_until("current", || compare_with(&test_node, &writer.model));
 
-    proxy.cut(&follower, || {
-        writer.write(&mut etcd, 60);
+    relay.cut(&follower, || {
+        writer.write(&mut etcd, 20);
         etcd.compact();
     });
     follower.wait_for("caught up", 2);
@@ -197,11 +233,19 @@ fn a_client_certificate_is_presented() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_user_who_may_read_only_a_prefix_follows_it() {
+    for program in PROGRAMS {
+        follow_as_limited_user(program);
+    }
+}
+
+fn follow_as_limited_user(program: &'static str) {
     let test_node = TestNode::new();
-    let Some(mut etcd) = Etcd::start(&test_node, "", "--bcrypt-cost 4") else { return };
+    let Some(mut etcd) = Etcd::start_program(program, &test_node, "", "--bcrypt-cost 4") else { return };
     etcd.grant(7, 600);
     etcd.put("a/1", "1", 7);
+    etcd.put("unreadable", "1", 7);
     for name in ["root", "ann"] {
         etcd.call("auth/user/add", json!({"name": name, "password": "s3cret"}));
         etcd.call("auth/role/add", json!({"name": name}));
@@ -219,6 +263,99 @@ fn a_user_who_may_read_only_a_prefix_follows_it() {
     replace(&test_node.1.path().join("password"), "s3cret");
     let follower = Program::follower(&test_node, &format!("{source} -from-prefix a/ -from-password-file password"));
     follower.wait_for("caught up", 1);
-    follower.stop(0);
     assert_eq!(compare_with(&test_node, &model([("a/1", b"1", true)])), Ok(()));
+
+    // The follower reads a short lease again and again, and so sees it renewed.
+    let token = etcd.call("auth/authenticate", json!({"name": "root", "password": "s3cret"}))["token"].clone();
+    etcd.authorization = format!("Authorization: {}\r\n", token.as_str().expect("a token"));
+    let ends_ms = || stored(&test_node).get("a/2").and_then(|(_, ends_ms)| *ends_ms);
+    etcd.grant(8, 9);
+    etcd.put("a/2", "1", 8);
+    etcd.put("unreadable", "1", 8);
+    let renewed_ends_ms = wall_ms() + 11_000;
+    wait_until("renewed", || {
+        etcd.call("lease/keepalive", json!({"ID": 8}));
+        if ends_ms() > Some(renewed_ends_ms) { Ok(()) } else { Err(follower.printed()) }
+    });
+    follower.stop(0);
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_follower_whose_events_are_held_back_claims_only_what_it_has_read() {
+    for program in PROGRAMS {
+        let test_node = TestNode::new();
+        let Some(mut etcd) = Etcd::start_program(program, &test_node, "", "") else { continue };
+        let keys = Vec::from_iter((0..1100).map(|n| format!("k{n:04}")));
+        for keys in keys.chunks(100) {
+            let put = |key| json!({"request_put": {"key": STANDARD.encode(key)}});
+            etcd.call("kv/txn", json!({"success": Vec::from_iter(keys.iter().map(put))}));
+        }
+        let relay = Relay::to(etcd.port);
+        let flags = format!("-from etcd://127.0.0.1:{} -from-prefix k", relay.port);
+        let follower = Program::follower(&test_node, &flags);
+        follower.wait_for("caught up", 1);
+        relay.hold_events(true);
+        etcd.put("k0700", "changed", 0);
+        etcd.put("kk", "new", 0);
+        follower.stop(0);
+        assert_eq!([test_node.run_ok("get k0700"), test_node.run_ok("get kk")], ["changed", "new"]);
+
+        relay.hold_events(false);
+        let follower = Program::follower(&test_node, &flags);
+        follower.wait_for("caught up", 1);
+        relay.hold_events(true);
+        // The number of keys stays the same.
+        etcd.delete("k0001");
+        etcd.put("k0001a", "", 0);
+        follower.signal("INT");
+        follower.exits(3, "its watch has not reported");
+    }
+}
+
+#[test]
+fn a_key_whose_lease_is_replaced_during_the_copy_is_copied() {
+    let test_node = TestNode::new();
+    let Some(mut etcd) = Etcd::start(&test_node, "", "") else { return };
+    etcd.grant(1, 600);
+    etcd.grant(2, 600);
+    for n in 0..20 {
+        etcd.put(format!("a{n}"), "", 0);
+    }
+    etcd.put("z", "1", 1);
+    let line = format!("import {} -rate 10", etcd.source());
+    let copy = Program::start(test_node.0.command().args(line.split(' ')), test_node.1.path());
+    wait_until("begun", || stored(&test_node).keys().next().map(drop).ok_or_else(|| copy.printed()));
+    etcd.put("z", "1", 2);
+    etcd.call("lease/revoke", json!({"ID": 1}));
+    copy.exits(0, "imported 21 rows");
+}
+
+#[test]
+#[ignore = "long run"]
+fn reading_an_etcd_that_is_over_its_quota_raises_no_alarm() {
+    for program in PROGRAMS {
+        let test_node = TestNode::new();
+        let Some(mut etcd) = Etcd::start_program(program, &test_node, "", "") else { continue };
+        for n in 0..300 {
+            etcd.put(format!("k{n}"), "1", 0);
+        }
+        etcd.line += " --quota-backend-bytes 1000";
+        etcd.restart(&test_node, true);
+        // etcd has applied its last puts again, which has raised the alarm.
+        for mut alarm in etcd.alarms() {
+            alarm["action"] = "DEACTIVATE".into();
+            etcd.call("maintenance/alarm", alarm);
+        }
+        // The excluded keys lie between those that are looked up.
+        let flags = format!("{} -exclude k1", etcd.source());
+        let follower = Program::follower(&test_node, &flags);
+        follower.wait_for("caught up", 1);
+        etcd.delete("k2");
+        follower.stop(0);
+        test_node.0.run(&format!("import -compare {flags}")).exits(0).says("compared 188 rows");
+        test_node.run_ok("put k25x 1");
+        assert_eq!(test_node.0.run(&format!("import -compare {flags}")).exits(1).out(), "extra \"k25x\"\n");
+        assert!(etcd.alarms().is_empty(), "{program}");
+    }
 }

@@ -1,19 +1,20 @@
 //! `kvstore import -from` with a real Valkey and a real etcd.
 
 mod etcd;
+mod relay;
+mod troubles;
 mod valkey;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::mpsc::{Receiver, channel};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use self::relay::Relay;
 use super::TestNode;
 use crate::node::real_clients::is_installed;
 use crate::process::{command_of, signal};
@@ -48,8 +49,10 @@ impl Program {
         Some(server)
     }
 
+    /// With this `-timeout`, a follower waits 4 s for the batches of an earlier one.
     fn follower(test_node: &TestNode, flags: &str) -> Program {
-        Program::start(test_node.0.command().args(["import", "-follow"]).args(flags.split(' ')), test_node.1.path())
+        let line = format!("import -follow -timeout 30s {flags}");
+        Program::start(test_node.0.command().args(line.split(' ')), test_node.1.path())
     }
 
     fn printed(&self) -> String {
@@ -60,15 +63,27 @@ impl Program {
         wait_until(text, || Some(self.printed()).filter(|all| all.matches(text).count() < times).map_or(Ok(()), Err));
     }
 
+    /// Waits until a follower's last words are that it has caught up.
+    fn wait_until_calm(&self) {
+        wait_until("caught up", || {
+            Some(self.printed()).filter(|all| !all.ends_with("or delete them\n")).map_or(Ok(()), Err)
+        });
+    }
+
     fn signal(&self, name: &str) {
         signal(self.child.id(), name);
     }
 
+    /// Waits for the end, and returns the exit code.
+    fn code(&mut self) -> Option<i32> {
+        wait_until("ended", || self.child.try_wait().expect("it is our child").map(drop).ok_or_else(|| self.printed()));
+        self.child.wait().expect("it has ended").code()
+    }
+
     #[track_caller]
     fn exits(mut self, code: i32, text: &str) {
-        wait_until("ended", || self.child.try_wait().expect("it is our child").map(drop).ok_or_else(|| self.printed()));
-        let status = self.child.wait().expect("it has ended");
-        assert!(status.code() == Some(code) && self.printed().contains(text), "{status}: {}", self.printed());
+        let found = self.code();
+        assert!(found == Some(code) && self.printed().contains(text), "{found:?}: {}", self.printed());
     }
 
     #[track_caller]
@@ -81,40 +96,6 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).expect("it is our child");
-    }
-}
-
-/// Forwards connections to a server, and can cut them.
-struct Proxy {
-    port: u16,
-    sockets: Receiver<TcpStream>,
-}
-
-impl Proxy {
-    fn to(server_port: u16) -> Proxy {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = listener.local_addr().expect("it has one").port();
-        let (sender, sockets) = channel();
-        let copy = |socket: &TcpStream| socket.try_clone().expect("a descriptor is free");
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let Ok(server) = TcpStream::connect(("127.0.0.1", server_port)) else { return };
-                for (mut from, mut to) in [(copy(&client), copy(&server)), (server, client)] {
-                    to.set_nodelay(true).expect("it is a socket");
-                    sender.send(copy(&from)).unwrap_or_default();
-                    std::thread::spawn(move || std::io::copy(&mut from, &mut to));
-                }
-            }
-        });
-        Proxy { port, sockets }
-    }
-
-    /// Cuts the follower's connections, and runs `meanwhile` before the follower can make new ones.
-    fn cut(&self, follower: &Program, meanwhile: impl FnOnce()) {
-        follower.signal("STOP");
-        self.sockets.try_iter().for_each(|socket| socket.shutdown(Shutdown::Both).unwrap_or_default());
-        meanwhile();
-        follower.signal("CONT");
     }
 }
 
@@ -156,9 +137,25 @@ fn mistakes_on_the_command_line_are_refused_without_showing_a_password() {
         ("-from redis://localhost:PORT rows.json", "not both"),
         ("-from etcd://localhost:PORT -follow -compare", "does not go with"),
         ("-follow", "goes with -from"),
+        ("-from redis://localhost:PORT -adopt", "goes with -follow"),
+        ("-from redis://localhost:PORT -from-prefix ab -exclude a", "leaves no key"),
+        ("-from etcd://localhost:PORT -split-hashes :", "no hashes"),
     ] {
         let line = format!("import {}", flags.replace("PORT", &closed.to_string()));
         assert!(!test_node.0.run(&line).exits(2).says(text).text().contains("s3cret"), "{flags}");
     }
-    test_node.0.run(&format!("import -from etcd://127.0.0.1:{closed}")).exits(3).says("running etcd?");
+    for mode in ["", " -follow"] {
+        test_node.0.run(&format!("import -from etcd://127.0.0.1:{closed}{mode}")).exits(3).says("running etcd?");
+    }
+}
+
+/// To a client whose clock is ahead, a row looks as this one does.
+#[test]
+fn a_row_that_seems_expired_is_left_to_the_node() {
+    let test_node = TestNode::new();
+    let relay = Relay::to(test_node.0.port);
+    relay.withhold_next_batch();
+    let row = r#"{"key":"a","value":"1","ends":1000000000000}"#;
+    test_node.run_with_input(&format!("import 127.0.0.1:{}", relay.port), row).exits(4);
+    assert!(relay.withheld().pop().expect("a batch").contains(row));
 }

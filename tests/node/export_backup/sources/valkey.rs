@@ -1,31 +1,36 @@
-//! Copies and follows a Valkey.
+//! Copies a Valkey, and compares the copy.
+
+mod follow;
 
 use std::collections::BTreeMap;
+use std::io::Write;
+use std::net::TcpStream;
 
 use kvstore::rt::threaded::wall_ms;
 use redis::{Connection, FromRedisValue};
 use serde_json::json;
 
-use super::{Model, Program, Proxy, TestNode, compare_with, model, stored};
-use crate::process::{Node, Run, free_port};
+use super::{Model, Program, Relay, TestNode, compare_with, model, stored};
+use crate::process::{Run, free_port};
 use crate::test_ca::{Authority, replace};
 use crate::three_nodes::wait_until;
 
-const NOTIFY: &str = "--notify-keyspace-events KA";
+pub(super) const NOTIFY: &str = "--notify-keyspace-events KA";
 
-struct Valkey {
+pub(super) struct Valkey {
     server: Program,
-    port: u16,
+    pub(super) port: u16,
     client: Connection,
 }
 
 impl Valkey {
-    fn start(test_node: &TestNode, flags: &str) -> Option<Valkey> {
+    pub(super) fn start(test_node: &TestNode, flags: &str) -> Option<Valkey> {
         Valkey::on_port(test_node, free_port(), flags)
     }
 
     fn on_port(test_node: &TestNode, port: u16, flags: &str) -> Option<Valkey> {
-        let line = format!("--bind 127.0.0.1 --port {port} --dbfilename {port}.rdb --save 99999 99999 {flags}");
+        let settings = "--bind 127.0.0.1 --save 99999 99999 --busy-reply-threshold 10";
+        let line = format!("{settings} --port {port} --dbfilename {port}.rdb {flags}");
         let server = Program::server("valkey-server", test_node.1.path(), &line, "Ready to accept connections")?;
         let client = redis::Client::open(("127.0.0.1", port)).and_then(|client| client.get_connection());
         Some(Valkey { server, port, client: client.expect("it accepts") })
@@ -40,7 +45,7 @@ impl Valkey {
     }
 
     /// Runs commands that are separated by semicolons. A `~` stands for a byte that is not UTF-8.
-    fn run(&mut self, commands: &str) {
+    pub(super) fn run(&mut self, commands: &str) {
         for command in commands.split(';') {
             let bytes = |word: &str| word.bytes().map(|byte| if byte == b'~' { 0xff } else { byte }).collect();
             let words: Vec<Vec<u8>> = command.split_whitespace().map(bytes).collect();
@@ -51,6 +56,53 @@ impl Valkey {
     fn calls(&mut self) -> String {
         self.query(&[b"INFO", b"commandstats"])
     }
+
+    /// Restarts the server, which has saved nothing.
+    pub(super) fn restart_empty(&mut self, test_node: &TestNode, flags: &str) {
+        self.server.signal("KILL");
+        self.server.code();
+        *self = Valkey::on_port(test_node, self.port, flags).expect("it is installed");
+    }
+
+    /// Waits until `PING` gets an answer that contains `text`.
+    fn wait_for_ping(&mut self, text: &str) {
+        wait_until(text, || {
+            let answer = redis::cmd("PING").query::<String>(&mut self.client).unwrap_or_else(|error| error.to_string());
+            if answer.contains(text) { Ok(()) } else { Err(answer) }
+        });
+    }
+
+    pub(super) fn while_busy(&mut self, meanwhile: impl FnOnce()) {
+        let mut script = TcpStream::connect(("127.0.0.1", self.port)).expect("it accepts");
+        script.write_all(b"EVAL 'while true do end' 0\r\n").expect("it reads");
+        self.wait_for_ping("BUSY");
+        meanwhile();
+        self.run("SCRIPT KILL");
+        self.wait_for_ping("PONG");
+    }
+
+    /// Makes `BGSAVE` fail, after which the server refuses writes and `PING`.
+    pub(super) fn while_unable_to_save(&mut self, test_node: &TestNode, meanwhile: impl FnOnce()) {
+        let dump = test_node.1.path().join(format!("{}.rdb", self.port));
+        std::fs::create_dir(&dump).expect("nothing was saved");
+        self.run("BGSAVE");
+        self.wait_for_ping("MISCONF");
+        meanwhile();
+        std::fs::remove_dir(&dump).expect("it is empty");
+        self.run("SAVE");
+        std::fs::remove_file(&dump).expect("it was saved");
+    }
+
+    /// Sets the keys `k0`, `k1` and so on.
+    fn fill(&mut self, keys: usize) {
+        self.run(&format!("MSET {}", String::from_iter((0..keys).map(|n| format!("k{n} 1 ")))));
+    }
+}
+
+/// Returns how often a command was called, by the text of [`Valkey::calls`].
+fn count_of(calls: &str, command: &str) -> u32 {
+    let count = calls.split(&format!("_{command}:calls=")).nth(1).and_then(|rest| rest.split(',').next());
+    count.expect("it was called").parse().expect("a number")
 }
 
 #[test]
@@ -83,7 +135,7 @@ fn every_type_is_copied_exactly_and_a_comparison_finds_each_kind_of_difference()
     assert!(["keys", "hgetall", "smembers", "set", "del"].iter().all(|name| !calls.contains(&format!("_{name}:"))));
 
     for mode in ["-dry-run", "-compare"] {
-        test_node.0.run(&format!("import {} -from-prefix a* {mode}", valkey.source())).exits(0).says("has no keys");
+        test_node.0.run(&format!("import {}/0 -from-prefix a* {mode}", valkey.source())).exits(0).says("has no keys");
     }
 
     test_node.run_ok("put elsewhere 1");
@@ -152,8 +204,7 @@ fn large_values_are_read_in_pieces_among_many_short_strings() {
     assert_eq!(compare_with(&test_node, &expected), Ok(()));
     let calls = valkey.calls();
     for command in ["lrange", "sscan", "hscan", "zscan"] {
-        let count = calls.split(&format!("_{command}:calls=")).nth(1).and_then(|rest| rest.split(',').next());
-        assert!(count.expect("it was called").parse::<u32>().expect("a number") >= 20, "{command}: {calls}");
+        assert!(count_of(&calls, command) >= 20, "{command}: {calls}");
     }
 }
 
@@ -181,181 +232,18 @@ fn a_hyperloglog_differs_by_its_elements_and_not_by_its_cached_count() {
     test_node.0.run(&format!("{line} -compare")).exits(1).says("different \"visitors\": value");
 }
 
-/// Changes a Valkey at random, and keeps a model of what a copy must have.
-struct Writer {
-    random: fastrand::Rng,
-    model: Model,
-}
-
-impl Writer {
-    fn write(&mut self, valkey: &mut Valkey, count: usize) {
-        for _ in 0..count {
-            let [key, other] = [(); 2].map(|()| format!("k{}", self.random.u32(..300)));
-            let number = self.random.u32(..);
-            let old = self.model.remove(&key);
-            let (command, new) = match (self.random.u32(..11), old) {
-                (0, _) => (format!("DEL {key}"), None),
-                (1, _) => (format!("SET {key} short-lived PX 1"), None),
-                (2, _) => (format!("SET {key} {number} EX 600"), Some((number.to_string().into_bytes(), true))),
-                (3, _) => {
-                    let json = format!(r#"{{"n":"{number}"}}"#);
-                    (format!("DEL {key}; HSET {key} n {number}"), Some((json.into_bytes(), false)))
-                }
-                (4, Some((value, _))) => (format!("PERSIST {key}"), Some((value, false))),
-                (5, Some((value, _))) => (format!("EXPIRE {key} 600"), Some((value, true))),
-                (6, Some(old)) if key != other => {
-                    self.model.insert(other.clone(), old);
-                    (format!("RENAME {key} {other}"), None)
-                }
-                (7, Some(_)) => (format!("SELECT 1; DEL {key}; SELECT 0; MOVE {key} 1"), None),
-                _ => (format!("SET {key} {number}"), Some((number.to_string().into_bytes(), false))),
-            };
-            valkey.run(&command);
-            self.model.extend(new.map(|new| (key, new)));
-        }
-    }
-}
-
 #[test]
-fn a_follower_agrees_with_the_writer_after_a_cut_connection_and_spares_other_keys() {
-    let test_node = TestNode::with(r#"{"key":"theirs","value":"1"}"#);
-    let Some(mut valkey) = Valkey::start(&test_node, "--notify-keyspace-events KAm") else { return };
-    let mut writer = Writer { random: fastrand::Rng::with_seed(1), model: model([("theirs", b"1", false)]) };
-    writer.write(&mut valkey, 600);
-    let proxy = Proxy::to(valkey.port);
-    let follower = Program::follower(&test_node, &format!("-from redis://127.0.0.1:{} -rate 400", proxy.port));
-    wait_until("caught up", || {
-        writer.write(&mut valkey, 3);
-        Some(follower.printed()).filter(|printed| !printed.contains("caught up")).map_or(Ok(()), Err)
-    });
-    valkey.run("GET theirs");
-    writer.write(&mut valkey, 100);
-    wait_until("current", || compare_with(&test_node, &writer.model));
-
-    proxy.cut(&follower, || writer.write(&mut valkey, 200));
-    follower.wait_for("caught up", 2);
-    wait_until("current", || compare_with(&test_node, &writer.model));
-    let compared = test_node.0.run(&format!("import -compare {}", valkey.source())).exits(1);
-    assert_eq!(compared.out(), "extra \"theirs\"\n");
-    writer.write(&mut valkey, 20);
-    follower.stop(0);
-    wait_until("current", || compare_with(&test_node, &writer.model));
-}
-
-#[test]
-#[ignore = "long run"]
-fn a_follower_says_that_it_is_behind_while_kvstore_is_down_and_then_goes_on() {
-    let test_node = TestNode::new();
-    let Some(mut valkey) = Valkey::start(&test_node, NOTIFY) else { return };
-    let follower = Program::follower(&test_node, &valkey.source());
-    follower.wait_for("caught up", 1);
-    let TestNode(node, dir) = test_node;
-    let port = node.port;
-    node.kill();
-    valkey.run("SET a 1");
-    follower.wait_for("the copy is behind", 1);
-    let test_node = TestNode(Node::try_start(dir.path(), port, &[], &["-shards", "2"]).expect("it restarts"), dir);
-    follower.wait_for("caught up", 2);
-    follower.stop(0);
-    assert_eq!(compare_with(&test_node, &model([("a", b"1", false)])), Ok(()));
-}
-
-#[test]
-fn a_follower_that_is_stopped_amid_a_backlog_has_the_last_change() {
-    let test_node = TestNode::new();
-    let Some(mut valkey) = Valkey::start(&test_node, NOTIFY) else { return };
-    let follower = Program::follower(&test_node, &format!("{} -rate 10", valkey.source()));
-    follower.wait_for("caught up", 1);
-    // These are more events than one round takes, and the rate makes that round last a second.
-    valkey.query::<()>(&[b"EVAL", b"for n = 0, 10000 do redis.call('SET', n < 10 and n or 0, '') end", b"0"]);
-    wait_until("begun", || stored(&test_node).keys().next().map(drop).ok_or_else(|| follower.printed()));
-    valkey.run("SET last 1");
-    follower.stop(0);
-    assert_eq!(test_node.run_ok("get last"), "1");
-}
-
-#[test]
-fn a_followed_key_that_is_evicted_or_can_no_longer_be_copied_is_deleted() {
-    let test_node = TestNode::new();
-    let Some(mut valkey) = Valkey::start(&test_node, NOTIFY) else { return };
-    valkey.run("SET stays 1; SET grows 1; SET turns 1; SET evicted 1 EX 600");
-    let follower = Program::follower(&test_node, &valkey.source());
-    follower.wait_for("caught up", 1);
-    valkey.run("SETRANGE grows 8388608 x; XADD new * a 1; RENAME new turns; XADD turns * a 2");
-    wait_until("deleted", || compare_with(&test_node, &model([("stays", b"1", false), ("evicted", b"1", true)])));
-    valkey.run("CONFIG SET maxmemory-policy volatile-random maxmemory 1");
-    wait_until("evicted", || compare_with(&test_node, &model([("stays", b"1", false)])));
-    follower.wait_for("\"grows\" is left out, because the value is too large", 1);
-    follower.stop(1);
-}
-
-#[test]
-fn a_follower_fails_where_it_cannot_know_what_has_changed() {
+fn the_time_that_a_key_has_left_counts_from_the_clock_of_the_nodes() {
     let test_node = TestNode::new();
     let Some(mut valkey) = Valkey::start(&test_node, "") else { return };
-    let line = format!("import -follow {}", valkey.source());
-    valkey.run("SET a 1");
-    test_node.0.run(&line).exits(3).says("CONFIG SET notify-keyspace-events 'KA'");
-    assert!(test_node.run_ok("scan").is_empty() && !valkey.calls().contains("config|set"));
-
-    for (change, text) in [
-        ("FLUSHDB; SET a 2", "FLUSHDB"),
-        ("SWAPDB 0 1; SET a 2", "SWAPDB"),
-        ("CONFIG SET notify-keyspace-events K$; DEL a", "does not report all changes"),
-    ] {
-        valkey.run("CONFIG SET notify-keyspace-events KA; SET a 1");
-        let follower = Program::follower(&test_node, &valkey.source());
-        follower.wait_for("caught up", 1);
-        valkey.run(change);
-        follower.exits(3, text);
-        assert_eq!(test_node.run_ok("get a"), "1");
-    }
-
-    valkey.run("CONFIG SET notify-keyspace-events KA; SET a 1; SET b 1; SET c 1");
-    let follower = Program::follower(&test_node, &valkey.source());
-    follower.wait_for("caught up", 1);
-    valkey.run("MULTI; CONFIG SET notify-keyspace-events K; DEL c; CONFIG SET notify-keyspace-events KA; EXEC");
-    wait_until("found", || compare_with(&test_node, &model([("a", b"1", false), ("b", b"1", false)])));
-    follower.wait_for("caught up", 2);
-    follower.stop(0);
-
-    valkey.run("DEL b");
-    test_node.0.run(&line).exits(3).says("an earlier copy").says("\"b\"");
-    let follower = Program::follower(&test_node, &format!("-force {}", valkey.source()));
-    follower.wait_for("caught up", 1);
-    let port = valkey.port;
-    drop(valkey);
-    let _restarted = Valkey::on_port(&test_node, port, NOTIFY);
-    follower.exits(3, "has been restarted");
-    assert_eq!(test_node.run_ok("scan -keys"), "a\nb\n");
-}
-
-#[test]
-fn a_replica_is_followed_through_a_full_synchronisation() {
-    let test_node = TestNode::new();
-    let Some(mut primary) = Valkey::start(&test_node, "--repl-diskless-sync-delay 0") else { return };
-    primary.run("SET a 1; SET b 1");
-    let replica = Valkey::start(&test_node, &format!("{NOTIFY} --replicaof 127.0.0.1 {}", primary.port));
-    let mut replica = replica.expect("it is installed");
-    replica.server.wait_for("Finished with success", 1);
-    let follower = Program::follower(&test_node, &replica.source());
-    follower.wait_for("caught up", 1);
-    primary.run("SET c 1; DEL a");
-    wait_until("current", || compare_with(&test_node, &model([("b", b"1", false), ("c", b"1", false)])));
-
-    // The new primary is empty, and the follower does not see the link go down.
-    follower.signal("STOP");
-    let port = primary.port;
-    drop(primary);
-    wait_until("down", || {
-        let info: String = replica.query(&[b"INFO", b"replication"]);
-        if info.contains("master_link_status:down") { Ok(()) } else { Err(info) }
-    });
-    test_node.0.run(&format!("import -compare {}", replica.source())).exits(3).says("has lost its primary");
-    let _primary = Valkey::on_port(&test_node, port, "--repl-diskless-sync-delay 0");
-    replica.server.wait_for("Finished with success", 2);
-    follower.signal("CONT");
-    wait_until("empty", || compare_with(&test_node, &Model::new()));
+    valkey.run("SET a 1 EX 600");
+    let relay = Relay::to(test_node.0.port);
+    relay.advance_dates();
+    let next_year_ms = wall_ms() + 365 * 24 * 3_600_000;
+    test_node.0.run(&format!("import {} 127.0.0.1:{}", valkey.source(), relay.port)).exits(0);
+    assert!(stored(&test_node)["a"].1 > Some(next_year_ms));
+    // With a wrong time, a batch would have no real limit.
+    test_node.0.run(&format!("import -follow {} 127.0.0.1:{}", valkey.source(), relay.port)).exits(3).says("its clock");
 }
 
 #[test]
@@ -374,7 +262,9 @@ fn a_user_with_the_permissions_of_the_manual_copies_and_follows_over_tls() {
     let port = free_port();
     let tls = format!("--tls-port {port} --tls-cert-file node.pem --tls-key-file node.key --tls-ca-cert-file ca.pem");
     let Some(mut valkey) = Valkey::start(&test_node, &format!("{NOTIFY} {tls}")) else { return };
-    valkey.run("SET a 1 EX 600; HSET b f 1; ACL SETUSER ann on >s3cret allkeys +@read +@connection +@transaction");
+    valkey.run(
+        "SET a 1 EX 600; HSET b f 1; ACL SETUSER ann on >s3cret allkeys +@read +@connection +@transaction +select",
+    );
     valkey.run("ACL SETUSER default >other");
     test_node.0.run(&format!("import {}", valkey.source())).exits(3).says("SOURCE_PASSWORD");
 
@@ -388,7 +278,7 @@ fn a_user_with_the_permissions_of_the_manual_copies_and_follows_over_tls() {
     assert_eq!(compare_with(&test_node, &model([("a", b"1", true), ("b", br#"{"f":"1"}"#, false)])), Ok(()));
 
     valkey.run("ACL SETUSER ann +info +config|get +@pubsub allchannels");
-    replace(&dir.join("password"), "s3cret\n");
+    replace(&dir.join("password"), "\u{feff}s3cret\r\n");
     let follower =
         Program::follower(&test_node, &format!("{source} -from-ca-file ca.pem -from-password-file password"));
     follower.wait_for("caught up", 1);

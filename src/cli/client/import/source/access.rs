@@ -1,29 +1,35 @@
-//! The address of a source, with the password and the certificates that a connection to it needs.
+//! The options of a source, with the password and the certificates that a connection to it needs.
 
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::address::{Address, PASSWORD_HINT, Product};
+use super::address::{PASSWORD_HINT, Product};
 use super::{SourceError, SourceOptions};
+use crate::base::text;
 use crate::cli::StartError;
+use crate::cli::client::not_done;
 use crate::cli::config::tls;
 use crate::rt::blocking_fs;
 use crate::rt::threaded::stream::Stream;
 use crate::rt::tls::{ClientTls, TlsError};
 
 #[derive(Clone)]
-pub(super) struct Access {
-    pub(super) address: Address,
+pub(in crate::cli::client) struct Access {
+    pub(super) options: SourceOptions,
     pub(super) password: Option<Vec<u8>>,
     pub(super) timeout: Duration,
     tls: Option<ClientTls>,
 }
 
 impl Access {
-    pub(super) fn load(options: &SourceOptions, timeout: Duration) -> Result<Access, StartError> {
-        let address = options.address.clone();
+    pub(in crate::cli::client::import) fn load(
+        options: &SourceOptions,
+        timeout: Duration,
+    ) -> Result<Access, StartError> {
+        let address = &options.address;
         let password = match &options.password_file {
             Some(path) => Some(read_password(path)?),
             None => std::env::var_os("SOURCE_PASSWORD").filter(|text| !text.is_empty()).map(OsStringExt::into_vec),
@@ -37,16 +43,17 @@ impl Access {
         }
         let load_tls = || tls::load_for_source(options.ca_file.as_deref(), options.certificate_files.as_ref());
         let tls = address.has_tls.then(load_tls).transpose().map_err(|error| StartError { exit: 2, ..error })?;
-        Ok(Access { address, password, timeout, tls })
+        Ok(Access { options: options.clone(), password, timeout, tls })
     }
 
     pub(super) fn connect(&self) -> Result<Stream, SourceError> {
-        Stream::connect(&self.address.authority, self.tls.as_ref(), self.timeout).map_err(|error| self.error(&error))
+        Stream::connect(&self.options.address.authority, self.tls.as_ref(), self.timeout)
+            .map_err(|error| self.error(&error))
     }
 
     /// Converts the failure of a connection.
     pub(super) fn error(&self, error: &io::Error) -> SourceError {
-        let address = &self.address;
+        let address = &self.options.address;
         if TlsError::is_cause_of(error) {
             let hint = "-from-ca-file must hold the issuer of the source's certificate, and that must name the URL's \
                         host; -from-cert-file and -from-key-file name a client certificate";
@@ -60,12 +67,26 @@ impl Access {
 
     /// Returns the error for an answer that is not of the expected protocol.
     pub(super) fn malformed(&self) -> SourceError {
-        let error = format!("the answer of {} is not that of such a server", self.address);
-        SourceError::failed(error, self.address.connection_hint())
+        let error = format!("the answer of {self} is not that of such a server");
+        SourceError::failed(error, self.options.address.connection_hint())
+    }
+
+    /// Converts an error of the first contact, when the address may be wrong.
+    pub(in crate::cli::client::import) fn at_start(&self, error: SourceError) -> StartError {
+        match error {
+            SourceError::Broken(why) => not_done(StartError::new(why, self.options.address.connection_hint())),
+            SourceError::Failed(failure) => failure,
+        }
     }
 }
 
-/// Reads the first line of a file.
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.options.address.fmt(f)
+    }
+}
+
+/// Reads the first line of a file. It may be any bytes, unless a byte-order mark says that it is text.
 fn read_password(path: &str) -> Result<Vec<u8>, StartError> {
     let refused = |why: &str| {
         let hint = "name a file with the password in its first line, which only you can read (chmod 600)";
@@ -73,6 +94,9 @@ fn read_password(path: &str) -> Result<Vec<u8>, StartError> {
     };
     let bytes = blocking_fs::read_key(Path::new(path)).map_err(|error| refused(&format!("cannot be used: {error}")))?;
     let mut password = bytes.ok_or_else(|| refused("names no file"))?;
+    if encoding_rs::Encoding::for_bom(&password).is_some() {
+        password = text::decode(&password).text.into_bytes();
+    }
     password.truncate(memchr::memchr2(b'\r', b'\n', &password).unwrap_or(password.len()));
     if password.is_empty() { Err(refused("has no password")) } else { Ok(password) }
 }

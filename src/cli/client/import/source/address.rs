@@ -23,19 +23,20 @@ const SCHEMES: [(&str, Product, bool); 6] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Product {
+pub(in crate::cli::client) enum Product {
     Redis,
     Etcd,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) struct Address {
-    pub(super) product: Product,
+    pub(in crate::cli::client) product: Product,
     pub(in crate::cli::client) has_tls: bool,
     pub(super) user: Option<String>,
     /// `host:port`.
-    pub(super) authority: String,
-    pub(super) database: u32,
+    pub(in crate::cli::client) authority: String,
+    /// `None` if the URL names none, which means 0.
+    pub(in crate::cli::client) database: Option<u32>,
 }
 
 fn split_scheme(text: &str) -> Option<(Product, bool, &str)> {
@@ -62,8 +63,8 @@ impl Address {
         }
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let database = match (product, path) {
-            (_, "") => 0,
-            (Product::Redis, _) => path.parse().map_err(|_| refused("has a path that is no database number"))?,
+            (_, "") => None,
+            (Product::Redis, _) => Some(path.parse().map_err(|_| refused("has a path that is no database number"))?),
             (Product::Etcd, _) => return Err(refused("has a path; -from-prefix selects keys")),
         };
         let authority = match product {
@@ -104,12 +105,12 @@ mod tests {
     #[test]
     fn a_url_has_defaults_for_all_but_the_host() {
         for (text, expected) in [
-            ("redis://db", "Redis at db:6379 false None 0"),
-            ("VALKEYS://a%40b@db:1/15", "Redis at db:1 true Some(\"a@b\") 15"),
-            ("etcds://[::1]/", "etcd at [::1]:2379 true None 0"),
+            ("redis://db", "Redis at db:6379 false None None"),
+            ("VALKEYS://a%40b@db:1/15", "Redis at db:1 true Some(\"a@b\") Some(15)"),
+            ("etcds://[::1]/", "etcd at [::1]:2379 true None None"),
         ] {
             let address = Address::parse(text).unwrap();
-            assert_eq!(format!("{address} {} {:?} {}", address.has_tls, address.user, address.database), expected);
+            assert_eq!(format!("{address} {} {:?} {:?}", address.has_tls, address.user, address.database), expected);
         }
     }
 

@@ -6,28 +6,30 @@ mod etcd;
 mod redis;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use self::access::Access;
-use self::address::Product;
-pub(super) use self::address::{Address, is_source_url};
+pub(super) use self::access::Access;
+pub(super) use self::address::{Address, Product, is_source_url};
 use super::cause::Cause;
+use super::node_clock::NodeClock;
 use crate::cli::StartError;
-use crate::cli::client::not_done;
+use crate::cli::client::{NOT_FOUND, not_done};
+use crate::remote::client::Error;
 
 /// The most keys that are asked for at once.
 pub(super) const PAGE_KEYS_MAX: usize = 1000;
 /// The size of the values that are asked for at once, as far as it is known beforehand.
 const PAGE_BYTES: usize = 4 << 20;
-/// The most events that one call of [`Source::changes`] reads. The others wait in the source.
-const EVENTS_MAX: usize = 10_000;
 
 /// The flags that say what to read, and how to connect.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SourceOptions {
     pub(super) address: Address,
     /// Only the keys with this prefix are read.
     pub(super) prefix: String,
+    /// The keys with these prefixes are not.
+    pub(super) excluded: Vec<Vec<u8>>,
+    /// If there is one, each field of a hash counts as a key, whose name has this between the hash's key and the field.
+    pub(super) field_separator: Option<String>,
     pub(super) password_file: Option<String>,
     pub(super) ca_file: Option<String>,
     /// The files of a client certificate and of its key.
@@ -54,22 +56,23 @@ pub(super) enum Content {
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
-    /// Milliseconds since 1970.
+    /// Milliseconds since 1970, by the clock of the nodes.
     pub(super) ms: u64,
     /// How much earlier a current copy may expire, because a lease is renewed without an event.
     pub(super) renewal_ms: u64,
 }
 
-/// The keys that may have changed. The source has had each of them.
+/// What a user may want moved, but the source does not show.
 #[derive(Default)]
-pub(super) struct Changes {
-    pub(super) keys: BTreeSet<Vec<u8>>,
-    /// True if no further change was waiting.
-    pub(super) is_complete: bool,
+pub(super) struct Scope {
+    /// The address of the primary, if the source is a replica.
+    pub(super) primary: Option<String>,
+    /// The number and the size of each other database that has keys, unless the URL has chosen one.
+    other_databases: Vec<(u32, u64)>,
 }
 
 pub(super) enum SourceError {
-    /// The connection is lost, or events may have been. A new subscription can recover from that.
+    /// The source has trouble that may pass, or events may have been lost. A follower then opens it anew.
     Broken(String),
     Failed(StartError),
 }
@@ -82,32 +85,57 @@ pub(super) trait Source {
     /// throughout the scan is read at least once.
     fn scan(&mut self, keys_max: usize, sink: &mut Sink<'_>) -> Result<bool, SourceError>;
 
-    /// Reads the present content of `keys`.
+    /// Reads the present content of `keys`, which are sorted. With a subscription, a key that was found earlier is
+    /// absent only if the source has reported that.
     fn read(&mut self, keys: Vec<Vec<u8>>, sink: &mut Sink<'_>) -> Result<(), SourceError>;
 
-    /// Returns for each key whether the source has it.
+    /// Returns for each of `keys`, which are sorted, whether the source has it.
     fn exist(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>, SourceError>;
 
-    /// Connects anew, subscribes to all later changes, and restarts the scan. It fails if the data has been replaced
-    /// as a whole since the previous subscription.
-    fn subscribe(&mut self) -> Result<(), SourceError>;
+    fn scope(&mut self) -> Result<Scope, SourceError>;
 
-    /// Returns the changes since the last call. It needs a subscription.
-    fn changes(&mut self) -> Result<Changes, SourceError>;
+    /// Subscribes to all later changes. It must precede the scan. With `force`, a Redis is followed even if it does not
+    /// reveal whether it reports all.
+    fn subscribe(&mut self, force: bool) -> Result<(), SourceError>;
+
+    /// Returns the keys that may have changed since the last call, and sets the clock. With `must_be_complete`, which
+    /// needs a finished scan, they include every change that the source had acknowledged before this call.
+    fn changes(&mut self, clock: NodeClock, must_be_complete: bool) -> Result<BTreeSet<Vec<u8>>, SourceError>;
 }
 
-/// Connects to the source. With `force`, a Redis is followed even if it does not reveal whether it sends events.
-pub(super) fn open(options: &SourceOptions, timeout: Duration, force: bool) -> Result<Box<dyn Source>, StartError> {
-    let access = Access::load(options, timeout)?;
-    let prefix = options.prefix.clone().into_bytes();
-    let opened: Result<Box<dyn Source>, _> = match options.address.product {
-        Product::Redis => redis::Redis::open(access, prefix, force).map(|redis| Box::new(redis) as _),
-        Product::Etcd => etcd::Etcd::open(access, prefix).map(|etcd| Box::new(etcd) as _),
-    };
-    opened.map_err(|error| match error {
-        SourceError::Broken(why) => not_done(StartError::new(why, options.address.connection_hint())),
-        SourceError::Failed(failure) => failure,
+/// Connects to the source. Where it reports how long a key has left, `clock` turns that into a time.
+pub(super) fn open(access: &Access, clock: NodeClock) -> Result<Box<dyn Source>, SourceError> {
+    Ok(match access.options.address.product {
+        Product::Redis => Box::new(redis::Redis::open(access, clock)?),
+        Product::Etcd => Box::new(etcd::Etcd::open(access, clock)?),
     })
+}
+
+impl SourceOptions {
+    pub(super) fn selects(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes()) && !self.excluded.iter().any(|prefix| key.starts_with(prefix))
+    }
+}
+
+impl Scope {
+    /// Fails with exit code 1 for a replica, because nothing on it shows how far it lags.
+    pub(super) fn check_primary(&self) -> Result<(), StartError> {
+        let Some(primary) = &self.primary else { return Ok(()) };
+        let error = format!("the source is a replica, and may lack the latest writes of its primary at {primary}");
+        let hint = format!("before you switch, run -compare with the primary, {primary}");
+        Err(StartError { exit: NOT_FOUND, ..StartError::new(error, hint) })
+    }
+
+    /// Fails with exit code 1 if keys stay behind in other databases.
+    pub(super) fn check_databases(&self) -> Result<(), StartError> {
+        let Some((first, _)) = self.other_databases.first() else { return Ok(()) };
+        let list: Vec<_> =
+            self.other_databases.iter().map(|(number, keys)| format!("{keys} in database {number}")).collect();
+        let error = format!("only database 0 is read, and Redis has more keys: {}", list.join(", "));
+        let hint =
+            format!("end the URL with /0 if that is meant; /{first} reads another, which needs a -prefix of its own");
+        Err(StartError { exit: NOT_FOUND, ..StartError::new(error, hint) })
+    }
 }
 
 impl SourceError {
@@ -119,6 +147,12 @@ impl SourceError {
 impl From<StartError> for SourceError {
     fn from(failure: StartError) -> SourceError {
         SourceError::Failed(failure)
+    }
+}
+
+impl From<Error> for SourceError {
+    fn from(error: Error) -> SourceError {
+        SourceError::Failed(error.into())
     }
 }
 

@@ -55,11 +55,27 @@ impl Gateway {
         Ok(gateway)
     }
 
+    /// Returns the prefix of all keys that are read.
+    pub(super) fn prefix(&self) -> &[u8] {
+        self.access.options.prefix.as_bytes()
+    }
+
+    /// Returns the version of the server, unless it does not tell.
+    pub(super) fn version(&self) -> Result<Option<[u32; 3]>, SourceError> {
+        let request = Request::new(Method::Get, "/version").bytes(&self.access.options.address.authority);
+        let response = self.connect_and_send(&request)?.response().map_err(|error| self.error(&error))?;
+        let json: Value = response.and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default();
+        let parts = json["etcdserver"].as_str().unwrap_or_default().split(['.', '-']);
+        Ok(Vec::from_iter(parts.map_while(|part| part.parse().ok())).try_into().ok())
+    }
+
     /// Drops the connection, and gets a new token if there is a user.
-    pub(super) fn reconnect(&mut self) -> Result<(), SourceError> {
+    fn reconnect(&mut self) -> Result<(), SourceError> {
         self.connection = None;
         self.token = None;
-        let (Some(user), Some(password)) = (&self.access.address.user, &self.access.password) else { return Ok(()) };
+        let (Some(user), Some(password)) = (&self.access.options.address.user, &self.access.password) else {
+            return Ok(());
+        };
         let body = json!({"name": user, "password": String::from_utf8_lossy(password)});
         let response = self.exchange("auth/authenticate", &body)?.ok_or_else(|| self.access.malformed())?;
         if response.status != 200 {
@@ -124,8 +140,12 @@ impl Gateway {
 
     /// Sends a request on a new connection.
     pub(super) fn send_alone(&self, path: &str, body: &Value) -> Result<Connection, SourceError> {
+        self.connect_and_send(&self.request(path, body))
+    }
+
+    fn connect_and_send(&self, request: &[u8]) -> Result<Connection, SourceError> {
         let mut stream = self.access.connect()?;
-        stream.send(&self.request(path, body)).map_err(|error| self.error(&error))?;
+        stream.send(request).map_err(|error| self.error(&error))?;
         let parser = ResponseParser::new(RESPONSE_BYTES_MAX);
         Ok(Connection { stream, parser, input: Vec::new(), buffer: vec![0; BUFFER_BYTES] })
     }
@@ -136,7 +156,7 @@ impl Gateway {
             // A member that has lost its cluster then ends a watch, instead of keeping silent.
             .with("Grpc-Metadata-Hasleader", Some("true"));
         request.body = Some(body.to_string().into_bytes());
-        request.bytes(&self.access.address.authority)
+        request.bytes(&self.access.options.address.authority)
     }
 
     pub(super) fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, SourceError> {
@@ -148,23 +168,20 @@ impl Gateway {
     }
 
     pub(super) fn too_large(&self) -> SourceError {
-        let error = format!("the answer of {} is too large for its gateway or for this command", self.access.address);
-        SourceError::failed(
-            error,
-            "the copy is incomplete; a single value, or the list of the keys of a lease, takes megabytes",
-        )
+        let error = format!("the answer of {} is too large for its gateway or for this command", self.access);
+        SourceError::failed(error, "the copy is incomplete; a single value takes megabytes")
     }
 
     pub(super) fn refusal(&self, response: &Response) -> SourceError {
         let error = response.error();
-        let text = format!("{} answers with {}: {error}", self.access.address, response.status);
+        let text = format!("{} answers with {}: {error}", self.access, response.status);
         let hint = match response.status {
             200 | 408 | 429 | 500.. => return SourceError::Broken(text),
             404 => "-from needs the client port of etcd 3.4 or later, with enable-grpc-gateway on",
             403 => "the user must be allowed to read all keys with -from-prefix",
             _ if error.contains("CommonName") => "with authentication on, use a client certificate without a CN",
             _ if error.contains("auth") || error.contains("user name") => PASSWORD_HINT,
-            _ => self.access.address.connection_hint(),
+            _ => self.access.options.address.connection_hint(),
         };
         SourceError::failed(text, hint)
     }

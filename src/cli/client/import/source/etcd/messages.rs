@@ -17,7 +17,6 @@ pub(super) struct Number(pub(super) i64);
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Header {
-    pub(super) cluster_id: String,
     pub(super) revision: Number,
 }
 
@@ -61,7 +60,6 @@ pub(super) struct TimeToLive {
     /// The seconds that a renewal grants, or 0 if the lease is gone.
     #[serde(rename = "grantedTTL")]
     pub(super) granted: Number,
-    pub(super) keys: Vec<Bytes>,
 }
 
 #[derive(Deserialize)]
@@ -91,7 +89,15 @@ pub(super) struct WatchResult {
 
 #[derive(Deserialize)]
 pub(super) struct Event {
+    #[serde(default, rename = "type")]
+    kind: String,
     pub(super) kv: KeyValue,
+}
+
+impl Event {
+    pub(super) fn is_deletion(&self) -> bool {
+        self.kind == "DELETE"
+    }
 }
 
 impl<'de> Deserialize<'de> for Bytes {
@@ -113,7 +119,12 @@ pub(super) fn one_key(key: &[u8]) -> Value {
 
 /// Returns a request for the keys with `prefix`, from `start` on.
 pub(super) fn key_range(start: &[u8], prefix: &[u8]) -> Value {
-    // A single zero stands for the first key, and for no end.
-    let end = prefix_end(prefix).unwrap_or_else(|| vec![0]);
+    // A single zero stands for no end.
+    keys_between(start, &prefix_end(prefix).unwrap_or_else(|| vec![0]))
+}
+
+/// Returns a request for the keys from `start` up to `end`, without that.
+pub(super) fn keys_between(start: &[u8], end: &[u8]) -> Value {
+    // A single zero stands for the first key.
     json!({"key": STANDARD.encode(if start.is_empty() { &[0] } else { start }), "range_end": STANDARD.encode(end)})
 }

@@ -6,29 +6,34 @@ mod leases;
 mod messages;
 mod watch;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::json;
 
 use self::cursor::Cursor;
 use self::gateway::{Gateway, Outcome};
 use self::leases::Leases;
-use self::messages::{Header, KeyValue, Range, TimeToLive, Transaction, key_range, one_key};
+use self::messages::{KeyValue, Range, Transaction, key_range, keys_between, one_key};
 use self::watch::Watch;
 use super::access::Access;
-use super::{Changes, Content, Entry, PAGE_BYTES, Sink, Source, SourceError};
+use super::{Content, Entry, PAGE_BYTES, Scope, Sink, Source, SourceError};
+use crate::cli::client::import::node_clock::NodeClock;
 use crate::cli::client::warn;
-use crate::rt::threaded::wall_ms;
 
 /// The number of keys in the first page, and the factor by which a page may grow. Nothing reveals the size of values
 /// beforehand.
 const PAGE_GROWTH: usize = 8;
-/// The most keys that one transaction reads. By default, etcd allows 128.
-const TRANSACTION_KEYS_MAX: usize = 128;
-/// The most leases that are read again between two looks at the watch.
-const REREADS_MAX: usize = 1000;
+/// The most keys that one request looks up. By default, etcd allows 128 in a transaction.
+const LOOKUP_KEYS_MAX: usize = 128;
+/// An older etcd that is over its quota raises the alarm `NOSPACE` at a transaction, even if that only reads.
+const TRANSACTIONS_SINCE: [u32; 3] = [3, 5, 7];
+/// How often a key is read if its lease is gone each time.
+const LEASE_ATTEMPTS_MAX: usize = 10;
 
 pub(super) struct Etcd {
     gateway: Gateway,
-    prefix: Vec<u8>,
+    clock: NodeClock,
+    uses_transactions: bool,
     cursor: Cursor,
     /// The number of keys to ask for next.
     page_keys: usize,
@@ -36,100 +41,134 @@ pub(super) struct Etcd {
     /// event.
     revision: i64,
     is_scanning: bool,
-    /// The identity and the latest revision of the cluster.
-    seen: Header,
     leases: Leases,
     watch: Option<Watch>,
 }
 
+/// What etcd has under each of the first few keys that were looked up.
+type Pairs = Vec<Option<KeyValue>>;
+
 impl Etcd {
-    pub(super) fn open(access: Access, prefix: Vec<u8>) -> Result<Etcd, SourceError> {
-        let mut gateway = Gateway::open(access)?;
-        let seen = present(&mut gateway, &prefix)?;
+    pub(super) fn open(access: &Access, clock: NodeClock) -> Result<Etcd, SourceError> {
+        let mut gateway = Gateway::open(access.clone())?;
         Ok(Etcd {
-            gateway,
-            cursor: Cursor::new(&prefix),
-            prefix,
+            clock,
+            revision: latest_revision(&mut gateway)?,
+            uses_transactions: gateway.version()? >= Some(TRANSACTIONS_SINCE),
+            cursor: Cursor::new(gateway.prefix()),
             page_keys: PAGE_GROWTH,
-            revision: seen.revision.0,
             is_scanning: true,
-            seen,
             leases: Leases::default(),
             watch: None,
+            gateway,
         })
     }
 
-    /// Returns the latest revision. Fails if the data is no continuation of what was read before.
-    fn check_continuity(&mut self) -> Result<i64, SourceError> {
-        let header = present(&mut self.gateway, &self.prefix)?;
-        if header.cluster_id != self.seen.cluster_id || header.revision.0 < self.seen.revision.0 {
-            return Err(SourceError::failed(
-                format!("{} has been replaced, or restored from a snapshot", self.gateway.access.address),
-                "the copy is no longer current, and is left as it was; to begin again, delete it and run the command anew",
-            ));
-        }
-        self.seen = header;
-        Ok(self.seen.revision.0)
-    }
-
-    fn entry(&mut self, pair: KeyValue) -> Result<Entry, SourceError> {
-        let id = pair.lease.0;
-        if id != 0 && self.leases.ends(id).is_none() {
-            let lease: TimeToLive = self.gateway.call("lease/timetolive", &json!({"ID": id.to_string()}))?;
-            if lease.granted.0 == 0 {
-                return Ok(Entry { key: pair.key.0, content: Content::Absent });
-            }
-            self.leases.record(id, &lease, wall_ms());
-        }
-        Ok(Entry { key: pair.key.0, content: Content::Value { bytes: pair.value.0, ends: self.leases.ends(id) } })
-    }
-
-    /// Looks up keys in transactions that only read, and passes each part of them to `take` with what was found.
-    fn look_up(&mut self, keys: &[Vec<u8>], keys_only: bool, take: &mut Take<'_>) -> Result<(), SourceError> {
-        for keys in keys.chunks(TRANSACTION_KEYS_MAX) {
-            let read = |key: &Vec<u8>| {
-                let mut request = one_key(key);
-                request["keys_only"] = keys_only.into();
-                json!({"request_range": request})
+    /// Returns the entry of a key for which a read has found `pair`.
+    fn entry(&mut self, key: Vec<u8>, mut pair: Option<KeyValue>) -> Result<Entry, SourceError> {
+        for _ in 0..LEASE_ATTEMPTS_MAX {
+            let Some(KeyValue { value, lease, .. }) = pair else {
+                if let Some(watch) = &mut self.watch {
+                    watch.await_deletion(&self.gateway, &key)?;
+                }
+                return Ok(Entry { key, content: Content::Absent });
             };
-            match self.gateway.try_call("kv/txn", &json!({"success": Vec::from_iter(keys.iter().map(read))}))? {
-                Outcome::Answer(Transaction { responses }, _) if responses.len() == keys.len() => {
-                    // A member that was replaced must not be taken to say that keys are deleted.
-                    self.check_continuity()?;
-                    take(self, keys, responses.into_iter().map(|mut of| of.response_range.kvs.pop()).collect())?;
-                }
-                Outcome::TooLarge if keys.len() > 1 => {
-                    for half in keys.chunks(keys.len().div_ceil(2)) {
-                        self.look_up(half, keys_only, take)?;
-                    }
-                }
-                Outcome::TooLarge => return Err(self.gateway.too_large()),
-                _ => return Err(self.gateway.access.malformed()),
+            let id = lease.0;
+            if id != 0 && self.leases.attach(id, &key).is_none() {
+                self.read_lease(id)?;
             }
+            let ends = self.leases.attach(id, &key);
+            if id == 0 || ends.is_some() {
+                return Ok(Entry { key, content: Content::Value { bytes: value.0, ends } });
+            }
+            // The lease is gone, but the key may have got another one since it was read.
+            pair = self.look_up(std::slice::from_ref(&key), false)?.pop().flatten();
+        }
+        Err(SourceError::Broken(format!("{} does not know the lease of a key", self.gateway.access)))
+    }
+
+    /// Returns the keys of the lease if it was renewed.
+    fn read_lease(&mut self, id: i64) -> Result<BTreeSet<Vec<u8>>, SourceError> {
+        let answer = self.gateway.call("lease/timetolive", &json!({"ID": id.to_string()}))?;
+        Ok(self.leases.record(id, &answer, self.clock.now_ms()))
+    }
+
+    /// Looks up sorted keys, and passes each part of them to `take` with what was found.
+    fn look_up_all(&mut self, mut keys: &[Vec<u8>], keys_only: bool, take: &mut Take<'_>) -> Result<(), SourceError> {
+        // etcd counts all keys in a range, which is not worth it for a few that may be far apart.
+        let count_max = if self.uses_transactions || keys.len() > LOOKUP_KEYS_MAX { LOOKUP_KEYS_MAX } else { 1 };
+        let mut count = count_max;
+        while !keys.is_empty() {
+            let pairs = self.look_up(&keys[..count.min(keys.len())], keys_only)?;
+            let (done, rest) = keys.split_at(pairs.len());
+            count = count_max.min(if pairs.len() < count { pairs.len() } else { 2 * count });
+            take(self, done, pairs)?;
+            keys = rest;
         }
         Ok(())
     }
 
-    /// Reads the leases that are due, and adds the keys of those that were renewed.
-    fn reread_leases(&mut self, changes: &mut Changes) -> Result<(), SourceError> {
-        let now_ms = wall_ms();
-        for _ in 0..REREADS_MAX {
-            let Some(id) = self.leases.take_due(now_ms) else { return Ok(()) };
-            let mut lease: TimeToLive =
-                self.gateway.call("lease/timetolive", &json!({"ID": id.to_string(), "keys": true}))?;
-            lease.keys.retain(|key| key.0.starts_with(&self.prefix));
-            if lease.keys.is_empty() {
-                self.leases.forget(id);
-            } else if self.leases.record(id, &lease, wall_ms()) {
-                changes.keys.extend(lease.keys.into_iter().map(|key| key.0));
+    /// Looks up as many of the sorted keys as fit into one answer, and at least the first.
+    fn look_up(&mut self, keys: &[Vec<u8>], keys_only: bool) -> Result<Pairs, SourceError> {
+        let found = if self.uses_transactions {
+            self.look_up_in_transaction(keys, keys_only)?
+        } else {
+            self.look_up_in_range(keys, keys_only)?
+        };
+        let pairs = match found {
+            Some(pairs) => pairs,
+            None if keys.len() > 1 => return self.look_up(&keys[..keys.len() / 2], keys_only),
+            None => return Err(self.gateway.too_large()),
+        };
+        self.note(pairs.iter().flatten());
+        Ok(pairs)
+    }
+
+    /// Returns `None` if the keys are too many.
+    fn look_up_in_transaction(&mut self, keys: &[Vec<u8>], keys_only: bool) -> Result<Option<Pairs>, SourceError> {
+        let read = |key: &Vec<u8>| {
+            let mut request = one_key(key);
+            request["keys_only"] = keys_only.into();
+            json!({"request_range": request})
+        };
+        match self.gateway.try_call("kv/txn", &json!({"success": Vec::from_iter(keys.iter().map(read))}))? {
+            Outcome::Answer(Transaction { responses }, _) if responses.len() == keys.len() => {
+                Ok(Some(responses.into_iter().map(|mut of| of.response_range.kvs.pop()).collect()))
+            }
+            Outcome::TooLarge => Ok(None),
+            _ => Err(self.gateway.access.malformed()),
+        }
+    }
+
+    /// Reads the range that the keys span, up to a limit, because other keys may lie between them. Returns `None` if
+    /// the answer is too large.
+    fn look_up_in_range(&mut self, keys: &[Vec<u8>], keys_only: bool) -> Result<Option<Pairs>, SourceError> {
+        debug_assert!(keys.is_sorted());
+        let mut request = keys_between(&keys[0], &[&keys[keys.len() - 1][..], &[0]].concat());
+        request["keys_only"] = keys_only.into();
+        request["limit"] = keys.len().into();
+        let Outcome::Answer(Range { kvs, more, .. }, _) = self.gateway.try_call("kv/range", &request)? else {
+            return Ok(None);
+        };
+        let covered = match kvs.last() {
+            Some(last) if more => keys.partition_point(|key| *key <= last.key.0),
+            _ => keys.len(),
+        };
+        let mut found: BTreeMap<_, _> = kvs.into_iter().map(|pair| (pair.key.0.clone(), pair)).collect();
+        Ok(Some(keys[..covered].iter().map(|key| found.remove(key)).collect()))
+    }
+
+    /// Tells the watch of keys that exist, so that it notices if they vanish without an event.
+    fn note<'a>(&mut self, pairs: impl Iterator<Item = &'a KeyValue>) {
+        if let Some(watch) = &mut self.watch {
+            for pair in pairs {
+                watch.note(pair);
             }
         }
-        changes.is_complete = false;
-        Ok(())
     }
 }
 
-type Take<'a> = dyn FnMut(&mut Etcd, &[Vec<u8>], Vec<Option<KeyValue>>) -> Result<(), SourceError> + 'a;
+type Take<'a> = dyn FnMut(&mut Etcd, &[Vec<u8>], Pairs) -> Result<(), SourceError> + 'a;
 
 impl Source for Etcd {
     fn scan(&mut self, keys_max: usize, sink: &mut Sink<'_>) -> Result<bool, SourceError> {
@@ -150,7 +189,7 @@ impl Source for Etcd {
                     false,
                     "etcd has compacted the revision that was being read, so the other keys are of a later one",
                 );
-                self.revision = self.check_continuity()?;
+                self.revision = latest_revision(&mut self.gateway)?;
                 return Ok(true);
             }
         };
@@ -164,57 +203,80 @@ impl Source for Etcd {
             // The leases are read anew for each page, so that none is out of date and they take little memory.
             self.leases = Leases::default();
         }
-        sink(page.kvs.into_iter().map(|pair| self.entry(pair)).collect::<Result<_, _>>()?)?;
+        self.note(page.kvs.iter());
+        let mut entries = Vec::new();
+        for pair in page.kvs {
+            if self.gateway.access.options.selects(&pair.key.0) {
+                entries.push(self.entry(pair.key.0.clone(), Some(pair))?);
+            }
+        }
+        sink(entries)?;
         Ok(self.is_scanning)
     }
 
-    fn read(&mut self, keys: Vec<Vec<u8>>, sink: &mut Sink<'_>) -> Result<(), SourceError> {
-        self.look_up(&keys, false, &mut |etcd, keys, found| {
-            let entries = keys.iter().zip(found).map(|(key, pair)| match pair {
-                Some(pair) => etcd.entry(pair),
-                None => Ok(Entry { key: key.clone(), content: Content::Absent }),
-            });
-            Ok(sink(entries.collect::<Result<_, _>>()?)?)
-        })
+    fn read(&mut self, mut keys: Vec<Vec<u8>>, sink: &mut Sink<'_>) -> Result<(), SourceError> {
+        keys.retain(|key| self.gateway.access.options.selects(key));
+        // The sink may sync a file, so it does not get the keys one by one.
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        self.look_up_all(&keys, false, &mut |etcd, keys, pairs| {
+            for (key, pair) in keys.iter().zip(pairs) {
+                bytes += pair.as_ref().map_or(0, |pair| pair.value.0.len());
+                entries.push(etcd.entry(key.clone(), pair)?);
+            }
+            if entries.len() >= LOOKUP_KEYS_MAX || bytes >= PAGE_BYTES {
+                bytes = 0;
+                sink(std::mem::take(&mut entries))?;
+            }
+            Ok(())
+        })?;
+        Ok(sink(entries)?)
     }
 
     fn exist(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>, SourceError> {
         // etcd refuses the empty key, which stands for a key in kvstore that is just the prefix.
-        let valid: Vec<_> = keys.iter().filter(|key| !key.is_empty()).cloned().collect();
-        let mut exist = Vec::new();
-        self.look_up(&valid, true, &mut |_, _, found| {
-            exist.extend(found.iter().map(Option::is_some));
+        let (empty, valid) = keys.split_at(keys.partition_point(Vec::is_empty));
+        let mut exist = vec![false; empty.len()];
+        self.look_up_all(valid, true, &mut |_, _, pairs| {
+            exist.extend(pairs.iter().map(Option::is_some));
             Ok(())
         })?;
-        let mut exist = exist.into_iter();
-        Ok(keys.iter().map(|key| !key.is_empty() && exist.next() == Some(true)).collect())
+        if let Some(watch) = &mut self.watch {
+            watch.catch_up(&mut self.gateway)?;
+        }
+        Ok(exist)
     }
 
-    fn subscribe(&mut self) -> Result<(), SourceError> {
-        self.gateway.reconnect()?;
-        self.check_continuity()?;
-        self.watch = Some(Watch::open(&self.gateway, &self.prefix)?);
-        self.cursor = Cursor::new(&self.prefix);
-        self.page_keys = PAGE_GROWTH;
+    fn scope(&mut self) -> Result<Scope, SourceError> {
+        Ok(Scope::default())
+    }
+
+    fn subscribe(&mut self, _: bool) -> Result<(), SourceError> {
+        self.watch = Some(Watch::open(&self.gateway)?);
         self.revision = 0;
-        self.is_scanning = true;
-        self.leases = Leases::default();
         Ok(())
     }
 
-    fn changes(&mut self) -> Result<Changes, SourceError> {
-        let latest = self.check_continuity()?;
-        // A scan need not wait for events that are on their way.
-        let awaited = if self.is_scanning { 0 } else { latest };
-        let mut changes = self.watch.as_mut().expect("the follower has subscribed").changes(&self.gateway, awaited)?;
-        self.reread_leases(&mut changes)?;
-        Ok(changes)
+    fn changes(&mut self, clock: NodeClock, must_be_complete: bool) -> Result<BTreeSet<Vec<u8>>, SourceError> {
+        self.clock = clock;
+        let watch = self.watch.as_mut().expect("the follower has subscribed");
+        if must_be_complete || !self.is_scanning && watch.is_check_due() {
+            watch.check(&mut self.gateway)?;
+        } else {
+            watch.catch_up(&mut self.gateway)?;
+        }
+        let mut keys = std::mem::take(&mut watch.changed);
+        let now_ms = clock.now_ms();
+        while let Some(id) = self.leases.take_due(now_ms) {
+            keys.extend(self.read_lease(id)?);
+        }
+        Ok(keys)
     }
 }
 
-/// Returns the header of a linearizable read. It asks for a key with `prefix`, because the user may read no other.
-fn present(gateway: &mut Gateway, prefix: &[u8]) -> Result<Header, SourceError> {
-    let mut request = one_key(&[prefix, &[0]].concat());
+/// Returns the revision of a linearizable read. It asks for a key with the prefix, because the user may read no other.
+fn latest_revision(gateway: &mut Gateway) -> Result<i64, SourceError> {
+    let mut request = one_key(&[gateway.prefix(), &[0]].concat());
     request["keys_only"] = true.into();
-    Ok(gateway.call::<Range>("kv/range", &request)?.header)
+    Ok(gateway.call::<Range>("kv/range", &request)?.header.revision.0)
 }

@@ -79,6 +79,11 @@ impl Collection {
         self.members.keys().map(Vec::as_slice).collect()
     }
 
+    /// Returns the fields of a hash, with their values.
+    pub(super) fn into_fields(self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+        self.members
+    }
+
     pub(super) fn to_json(&self) -> Result<Vec<u8>, Cause> {
         let json = match self.shape {
             _ if self.is_too_large() => return Err(Cause::TooLarge),

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use redis::{Cmd, FromRedisValue, Parser, Value};
+use redis::{Cmd, FromRedisValue, Parser, ServerError, Value};
 
 use crate::cli::client::import::source::SourceError;
 use crate::cli::client::import::source::access::Access;
@@ -38,7 +38,7 @@ impl Connection {
             output: Vec::new(),
         };
         if let Some(password) = &access.password {
-            match &access.address.user {
+            match &access.options.address.user {
                 Some(user) => connection.push(&[b"AUTH", user.as_bytes(), password]),
                 None => connection.push(&[b"AUTH", password]),
             }
@@ -46,12 +46,10 @@ impl Connection {
             if let Value::ServerError(error) = connection.raw_reply()? {
                 let why = match error.code() {
                     "WRONGPASS" => "the user or the password is wrong",
+                    code if may_pass(&error) => return Err(SourceError::Broken(format!("{access} says: {code}"))),
                     _ => "the password is wrong, or none is needed",
                 };
-                return Err(SourceError::failed(
-                    format!("{} has refused to log in: {why}", access.address),
-                    PASSWORD_HINT,
-                ));
+                return Err(SourceError::failed(format!("{access} has refused to log in: {why}"), PASSWORD_HINT));
             }
         }
         Ok(connection)
@@ -105,13 +103,22 @@ impl Connection {
         let Value::ServerError(error) = value else {
             return T::from_redis_value(value).map_err(|_| self.access.malformed());
         };
-        let text = format!("{} says: {} {}", self.access.address, error.code(), error.details().unwrap_or_default());
+        let text = format!("{} says: {} {}", self.access, error.code(), error.details().unwrap_or_default());
         Err(match error.code() {
-            "LOADING" | "BUSY" | "MASTERDOWN" => SourceError::Broken(text),
+            _ if may_pass(&error) => SourceError::Broken(text),
             "NOAUTH" => SourceError::failed(text, PASSWORD_HINT),
             "NOPERM" => SourceError::failed(text, "docs/import.md#connecting-to-the-source lists what the user needs"),
             _ => SourceError::failed(text, "-from names Redis 6 or later, or Valkey, and one of its databases"),
         })
+    }
+}
+
+/// False if an error means that the command or its user is wrong. All others describe a state of the server, such as
+/// `LOADING`, `BUSY`, `MISCONF` and `OOM`.
+fn may_pass(error: &ServerError) -> bool {
+    match error.code() {
+        "ERR" => error.details().is_some_and(|text| text.starts_with("max number of clients")),
+        code => !matches!(code, "NOAUTH" | "NOPERM"),
     }
 }
 
@@ -140,7 +147,7 @@ impl Info {
     /// Fails for a replica that may lack its primary's data.
     pub(super) fn check_replication(&self, access: &Access) -> Result<(), SourceError> {
         if self.field("master_link_status").is_some_and(|status| status != "up") {
-            return Err(SourceError::Broken(format!("{} is a replica that has lost its primary", access.address)));
+            return Err(SourceError::Broken(format!("{access} is a replica that has lost its primary")));
         }
         Ok(())
     }

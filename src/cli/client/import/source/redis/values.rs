@@ -1,14 +1,16 @@
 //! Reads the values of keys, with pipelines whose replies have a bounded size.
 
+use std::collections::BTreeMap;
+
 use redis::Value;
 
 use super::Redis;
 use super::collection::{Collection, Shape};
 use super::connection::Info;
+use super::split::Found;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::cli::client::import::cause::Cause;
 use crate::cli::client::import::source::{Content, Ends, Entry, PAGE_BYTES, PAGE_KEYS_MAX, Sink, SourceError};
-use crate::rt::threaded::wall_ms;
 
 /// Strings below this length are read without asking for their type and size first.
 const SHORT_STRING_BYTES: usize = PAGE_BYTES / PAGE_KEYS_MAX;
@@ -67,10 +69,7 @@ impl Redis {
         if self.subscription.is_some() {
             return Ok(());
         }
-        self.deliver(
-            keys.into_iter().map(|key| Entry { key, content: Content::Unfit(Cause::Changing) }).collect(),
-            sink,
-        )
+        self.deliver(keys.into_iter().map(|key| whole(key, Content::Unfit(Cause::Changing))).collect(), sink)
     }
 
     /// Reads the keys that have short strings, with half the commands of [`Redis::read_any`]. Returns the others.
@@ -85,12 +84,12 @@ impl Redis {
         for key in keys {
             let value = self.connection.reply_unless(WRONG_TYPE)?;
             match (value, self.lifetime()?) {
-                (_, Lifetime::Over) => entries.push(Entry { key, content: Content::Absent }),
+                (_, Lifetime::Over) => entries.push(whole(key, Content::Absent)),
                 // An empty reply may also mean that the key was absent.
                 (Some(Value::BulkString(bytes)), Lifetime::Until(ends))
                     if (1..SHORT_STRING_BYTES).contains(&bytes.len()) =>
                 {
-                    entries.push(Entry { key, content: Content::Value { bytes, ends } });
+                    entries.push(whole(key, Content::Value { bytes, ends }));
                 }
                 _ => others.push(key),
             }
@@ -153,7 +152,7 @@ impl Redis {
             };
             match shape {
                 Ok(shape) => measured.push(Measured { key, shape, bytes: bytes.flatten().unwrap_or(UNKNOWN_BYTES) }),
-                Err(content) => entries.push(Entry { key, content }),
+                Err(content) => entries.push(whole(key, content)),
             }
         }
         self.deliver(entries, sink)?;
@@ -173,8 +172,8 @@ impl Redis {
         for (of, attempt, lifetime) in self.read_small(&small)? {
             match attempt {
                 Attempt::Unfinished => large.push(of),
-                attempt => match self.content(&of.key, attempt, lifetime, checks_fields)? {
-                    Some(content) => entries.push(Entry { key: of.key.clone(), content }),
+                attempt => match self.found(&of.key, attempt, lifetime, checks_fields)? {
+                    Some(found) => entries.push(found),
                     None => changed.push(of.key.clone()),
                 },
             }
@@ -187,8 +186,8 @@ impl Redis {
             };
             self.push_lifetime(key);
             let lifetime = self.lifetime()?;
-            match self.content(key, attempt, lifetime, checks_fields)? {
-                Some(content) => self.deliver(vec![Entry { key: key.clone(), content }], sink)?,
+            match self.found(key, attempt, lifetime, checks_fields)? {
+                Some(found) => self.deliver(vec![found], sink)?,
                 None => changed.push(key.clone()),
             }
         }
@@ -247,7 +246,7 @@ impl Redis {
             let Some((next, elements)) = self.piece(shape, position, count)? else { break true };
             let bytes: usize = elements.iter().map(Vec::len).sum();
             collection.add(elements);
-            if next == 0 || collection.is_too_large() {
+            if next == 0 || collection.is_too_large() && !self.splits(shape) {
                 break false;
             }
             position = next;
@@ -285,29 +284,37 @@ impl Redis {
     }
 
     /// Returns what an attempt has read, or `None` if it must be repeated.
-    fn content(
+    fn found(
         &mut self,
         key: &[u8],
         attempt: Attempt,
         lifetime: Lifetime,
         checks_fields: bool,
-    ) -> Result<Option<Content>, SourceError> {
-        let Lifetime::Until(ends) = lifetime else { return Ok(Some(Content::Absent)) };
+    ) -> Result<Option<Found>, SourceError> {
+        let Lifetime::Until(ends) = lifetime else { return Ok(Some(whole(key.to_vec(), Content::Absent))) };
         let converted = match attempt {
             Attempt::String(Some(bytes)) => Ok(bytes),
             Attempt::Collection(hash) if checks_fields && self.has_expiring_field(key, &hash)? => {
                 Err(Cause::FieldExpiry)
             }
+            Attempt::Collection(hash) if !hash.is_empty() && self.splits(hash.shape) => {
+                return Ok(Some(Found { fields: hash.into_fields(), ends, ..whole(key.to_vec(), Content::Absent) }));
+            }
             Attempt::Collection(collection) if !collection.is_empty() => collection.to_json(),
             _ => return Ok(None),
         };
-        Ok(Some(converted.map_or_else(Content::Unfit, |bytes| Content::Value { bytes, ends })))
+        Ok(Some(whole(key.to_vec(), converted.map_or_else(Content::Unfit, |bytes| Content::Value { bytes, ends }))))
+    }
+
+    /// True if each element of such a collection becomes a key, so that the whole may have any size.
+    fn splits(&self, shape: Shape) -> bool {
+        shape == Shape::Hash && self.splitter.is_some()
     }
 
     /// False if the database is known to have no hash whose fields expire.
     fn may_fields_expire(&mut self) -> Result<bool, SourceError> {
         let Some(info) = self.connection.try_call(&[b"INFO", b"keyspace"])?.map(Info) else { return Ok(true) };
-        let database = format!("db{}", self.connection.access.address.database);
+        let database = format!("db{}", self.connection.access.options.address.database.unwrap_or(0));
         // These are the names in Redis and in Valkey.
         Ok(["subexpiry", "keys_with_volatile_items"].iter().any(|name| info.number(&database, name) > 0))
     }
@@ -336,20 +343,31 @@ impl Redis {
             ..=-2 => Lifetime::Over,
             -1 => Lifetime::Until(None),
             time_ms => {
-                let origin_ms = if self.has_absolute_times { 0 } else { wall_ms() };
+                let origin_ms = if self.has_absolute_times { 0 } else { self.clock.now_ms() };
                 Lifetime::Until(Some(Ends { ms: origin_ms + time_ms.unsigned_abs(), renewal_ms: 0 }))
             }
         })
     }
 
-    /// Passes on entries, unless they may come from a database that was flushed or swapped.
-    fn deliver(&mut self, entries: Vec<Entry>, sink: &mut Sink<'_>) -> Result<(), SourceError> {
-        if !entries.is_empty() {
-            self.check_continuity()?;
-            sink(entries)?;
+    /// Passes on what was read, unless it may come from a database that was flushed or swapped.
+    fn deliver(&mut self, found: Vec<Found>, sink: &mut Sink<'_>) -> Result<(), SourceError> {
+        if found.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let mut entries = match &mut self.splitter {
+            Some(splitter) => splitter.entries(&mut self.connection, found)?,
+            None => found.into_iter().map(|found| found.entry).collect(),
+        };
+        // A field may be excluded although its hash is not.
+        entries.retain(|entry| self.connection.access.options.selects(&entry.key));
+        self.check_continuity()?;
+        Ok(sink(entries)?)
     }
+}
+
+/// Returns what was found under a key that is not split.
+fn whole(key: Vec<u8>, content: Content) -> Found {
+    Found { entry: Entry { key, content }, fields: BTreeMap::new(), ends: None }
 }
 
 fn are_few(others: usize, all: usize) -> bool {
