@@ -50,8 +50,8 @@ const TROUBLES: [Trouble; 10] = {
 };
 
 enum Source {
-    Valkey(Valkey),
-    Etcd(Etcd),
+    Valkey(Box<Valkey>),
+    Etcd(Box<Etcd>),
 }
 
 /// Each key with its value.
@@ -111,13 +111,13 @@ impl Run {
                 let valkey = Valkey::start(&test_node, NOTIFY)?;
                 let relay = Relay::to(valkey.port);
                 let url = format!("redis://127.0.0.1:{}/0 -split-hashes :", relay.port);
-                (Source::Valkey(valkey), relay, url)
+                (Source::Valkey(Box::new(valkey)), relay, url)
             }
             release => {
                 let etcd = Etcd::start_program(PROGRAMS[release - 1], &test_node, "", "")?;
                 let relay = Relay::to(etcd.port);
                 let url = format!("etcd://127.0.0.1:{}", relay.port);
-                (Source::Etcd(etcd), relay, url)
+                (Source::Etcd(Box::new(etcd)), relay, url)
             }
         };
         let node_relay = Relay::to(test_node.0.port);
