@@ -3,7 +3,7 @@
 
     benches/compare/beside_etcd.py target/release/kvstore /path/to/another/kvstore
 
-benches/README.md describes the method. The exit code is 1 if a measurement has failed.
+benches/README.md describes the method. The exit code is 1 if a measurement has failed or was skipped.
 """
 
 import argparse
@@ -76,6 +76,8 @@ ROWS = {
     "cas": Row("conditional writes of one key", "cas", clients=16),
     "farput": Row(f"{LINK_MS} ms apart: one client's PUT", "put", clients=1, is_distant=True),
     "fartxn": Row(f"{LINK_MS} ms apart: one client's transaction", "txn", clients=1, is_distant=True),
+    "fartxns": Row(f"{LINK_MS} ms apart: transactions on distinct keys", "txn", is_distant=True),
+    "farupdate": Row(f"{LINK_MS} ms apart: one client's GET and conditional write", "cas", clients=1, is_distant=True),
     "farcas": Row(f"{LINK_MS} ms apart: conditional writes of one key", "cas", clients=16, is_distant=True),
 }
 
@@ -216,6 +218,9 @@ def print_tables(results: Results, builds: Sequence[str]) -> None:
 
 
 def run(settings: Settings, results: Results) -> None:
+    if not etcd.is_available():
+        say(f"skipped: the cluster needs {etcd.NEEDED}")
+        return
     rows = [name for name in ROWS if saved_row(name) in settings.rows]
     measure(Plan(settings.builds(), rows, settings.rounds, settings.seconds, settings.dir), results)
     print_tables(results, list(settings.builds()))
@@ -241,6 +246,9 @@ def main() -> bool:
     if not {0, 1} <= os.sched_getaffinity(0):
         parser.error("CPUs 0 and 1 must be available")
     find_installed_tools()
+    if not etcd.is_available():
+        say(f"skipped: this needs {etcd.NEEDED}")
+        return False
     (ROOT / "target").mkdir(exist_ok=True)
     # The system's temporary directory may be in memory, where a sync costs nothing.
     plan = Plan(named(flags.programs), rows, flags.rounds, flags.seconds, ROOT / "target", flags.keys)

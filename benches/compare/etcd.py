@@ -4,8 +4,18 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
-from processes import HOST, SERVER_CORE, Failed, Process, free_ports, running, wait_until_listening
+from origin import version_of
+from processes import HOST, SERVER_CORE, Process, free_ports, running, wait_until_listening
 from relay import Relay
+
+# Older releases are about half as fast, which would flatter kvstore.
+VERSION_MIN = (3, 5, 30)
+NEEDED = f"etcd {'.'.join(map(str, VERSION_MIN))} or later, which benches/fetch_etcd.sh downloads"
+
+
+def is_available() -> bool:
+    parts = version_of("etcd").split(".") if shutil.which("etcd") else []
+    return len(parts) == len(VERSION_MIN) and tuple(map(int, parts)) >= VERSION_MIN
 
 
 def start_members(home: Path, count: int, delay_ms: float | None, stack: ExitStack) -> tuple[list[Process], list[int]]:
@@ -13,8 +23,6 @@ def start_members(home: Path, count: int, delay_ms: float | None, stack: ExitSta
 
     A member holds the first request back until the cluster has a leader.
     """
-    if not shutil.which("etcd"):
-        raise Failed("etcd is not installed")
     free = free_ports(3 * count)
     ports, peer_ports = free[::3], free[1::3]
     advertised_ports = peer_ports

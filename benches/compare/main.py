@@ -20,6 +20,7 @@ sys.path.append(str(Path(__file__).parent.parent))
 
 import beside_etcd
 import deep
+import etcd
 import journal
 import large
 import mixed
@@ -107,6 +108,8 @@ def measure(settings: Settings) -> bool:
         raise Failed("needs a core for the server and one for the client")
     if settings.publish and (missing := [name for name in programs_for(settings.rows) if not shutil.which(name)]):
         raise Failed(f"-publish needs {', '.join(missing)}")
+    if settings.publish and "etcd" in programs_for(settings.rows) and not etcd.is_available():
+        raise Failed(f"-publish needs {etcd.NEEDED}")
     if not settings.bin:
         output_of(["cargo", "build", "--release", "--quiet"])
         settings = replace(settings, bin=str(Path("target/release/kvstore").resolve()))

@@ -37,8 +37,9 @@ def require(program: str) -> None:
 
 
 def find_installed_tools() -> None:
-    """Adds Go, etcd and Valkey to PATH, from where .ci/install puts them."""
-    os.environ["PATH"] = f"{ROOT}/target/conda/go/bin:{os.environ['PATH']}:{ROOT}/target/conda/sources/bin"
+    """Adds Go and Valkey to PATH from where .ci/install puts them, and etcd from where fetch_etcd.sh does."""
+    preferred = f"{ROOT}/target/etcd:{ROOT}/target/conda/go/bin"
+    os.environ["PATH"] = f"{preferred}:{os.environ['PATH']}:{ROOT}/target/conda/sources/bin"
 
 
 def free_ports(count: int) -> list[int]:

@@ -14,7 +14,10 @@ EXIT_USAGE = 2
 JOBS_MIN = 100
 
 GROUPS = {
-    "cluster": [f"cluster{row}" for row in ("get", "scan", "put", "txn", "cas", "farput", "fartxn", "farcas")],
+    "cluster": [
+        *(f"cluster{row}" for row in ("get", "scan", "put", "txn", "cas")),
+        *(f"clusterfar{row}" for row in ("put", "txn", "txns", "update", "cas")),
+    ],
     "ycsb": ["ycsbload", "ycsba", "ycsbb", "ycsbc", "ycsbp99"],
     "cloud": ["clouduniform", "cloudycsb", "cloudactive", "cloudbackground"],
     "deep": ["deepbytes", "deeprate"],
