@@ -321,6 +321,28 @@ pub(crate) enum Bug {
     FastCommitIgnoresPromises,
     /// A commit skips its prepare phase although the members have changed since its pending record.
     FastCommitInLaterEpoch,
+    /// A fast round sends its row before its own promise is durable.
+    OwnPromiseNotAwaited,
+    /// A peer confirms the row of a fast round before its sync, so a crash can lose its promise.
+    FastRoundConfirmedEarly,
+    /// The acceptor of a fast round overlooks the rows that wait for their sync.
+    QueuedRowsOverlooked,
+    /// A peer stores the row of a fast round without promising its ballot.
+    PeerMakesNoPromise,
+    /// A fast round whose row a peer may have stored counts as declined.
+    SilenceTakenForDecline,
+    /// The commit of a fast attempt does not validate the keys that are only read.
+    CommitOmitsReadKeys,
+    /// Only the peer validates it.
+    OwnReplicaNotValidated,
+    /// It is sent again without a validation if its outcome is unknown.
+    LostCommitSentUnvalidated,
+    /// The apply of a fast attempt takes its version from the clock.
+    ApplyVersionFromClock,
+    /// An intent is removed although its record may still arrive.
+    MissingRecordIsReleased,
+    /// A fast attempt commits with the version of its locks, however long those have taken.
+    LateLocksKeepVersion,
     /// A majority scan shows a row that only some of its replicas have, without writing it back.
     ScanShowsMinorityRow,
     /// A majority scan shows a row although a replica has promised a higher ballot.

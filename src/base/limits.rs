@@ -80,6 +80,8 @@ pub(crate) const TRANSACTION_RECORD_BYTES_MAX: usize =
 /// The longest time from a transaction's first read to its validation. A slower attempt is aborted, because a key that
 /// it found absent twice may have been written, deleted and purged in between.
 pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+/// The longest time from the commit version of a fast attempt to its last lock. Reads of the past wait that out.
+pub(crate) const FAST_LOCKS_TIME_MAX: Duration = Duration::from_millis(250);
 /// The maximum number of transactions in progress on one core. Further ones get 503.
 pub(crate) const TRANSACTIONS_PER_CORE_MAX: usize = 2048;
 /// The further transactions that a core admits, for tokens with fewer than [`RESERVED_TRANSACTIONS_PER_TOKEN`].

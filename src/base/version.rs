@@ -16,7 +16,8 @@
 //! was one more random bit.
 //!
 //! No machine has enough cores for the two highest core numbers. They mark the two versions of a transaction's record,
-//! between which no other version can lie ([`Version::of_pending_record`]).
+//! between which no other version can lie ([`Version::of_pending_record`]). The locks and applies of a fast attempt
+//! have the same two.
 //!
 //! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
 //! does, and it stays within the skew of the wall clocks involved.
@@ -113,6 +114,12 @@ impl Version {
     /// Returns the version that is reserved for the commit, if this one is from [`Version::of_pending_record`].
     pub(crate) fn reserved_for_commit(self) -> Option<Version> {
         (self.origin & CORE_OF_COMMIT == CORE_OF_PENDING_RECORD).then(|| Version { origin: self.origin + 1, ..self })
+    }
+
+    /// True for a result of [`Version::reserved_for_commit`].
+    #[inline]
+    pub(crate) fn is_reserved(self) -> bool {
+        self.origin & CORE_OF_COMMIT == CORE_OF_COMMIT
     }
 
     /// The smallest version of the given millisecond.

@@ -97,8 +97,8 @@ pub(crate) enum Refusal {
 pub(crate) enum Action {
     /// Send the write to this replica. An event about the replica follows.
     Send(NodeId),
-    /// Ask this peer to store the row if it has nothing as new. An event about the peer follows.
-    SendIfNewest(NodeId),
+    /// Ask this peer to store the row if the precondition of the fast path holds. An event about the peer follows.
+    Offer(NodeId),
     /// No replica has the row of a fast write. Free it, and begin again above [`Write::declined_bound`].
     Restart,
     /// Store a hint for this replica.
@@ -164,6 +164,14 @@ impl Write {
     #[inline]
     pub(crate) fn await_replica(&mut self, node: NodeId) {
         self.has_client |= self.targets.bit_of(node);
+    }
+
+    /// Delays the answer until all replicas that the write is in flight to, and for which `is_awaited` holds, have
+    /// replied.
+    pub(crate) fn await_replicas(&mut self, is_awaited: impl Fn(NodeId) -> bool) {
+        for node in self.targets.nodes(self.sent).filter(|node| is_awaited(*node)) {
+            self.has_client |= self.targets.bit_of(node);
+        }
     }
 
     /// Returns the replicas with clients for which the answer waits although the write has its quorum.
@@ -296,7 +304,7 @@ impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Action::Send(node) => write!(f, "send {node}"),
-            Action::SendIfNewest(node) => write!(f, "send if newest {node}"),
+            Action::Offer(node) => write!(f, "offer {node}"),
             Action::Restart => f.write_str("restart"),
             Action::Hint(node) => write!(f, "hint {node}"),
             Action::Answer(outcome) => write!(f, "answer {outcome}"),
@@ -456,7 +464,7 @@ mod tests {
                     assert!(self.answer.replace(outcome).is_none(), "{action} again");
                     self.check_answer(outcome);
                 }
-                Action::SendIfNewest(_) | Action::Restart => panic!("{action} without a fast path"),
+                Action::Offer(_) | Action::Restart => panic!("{action} without a fast path"),
                 Action::Finished => {
                     assert!(self.answer.is_some() && self.open() == 0);
                     self.finished = true;

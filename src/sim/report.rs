@@ -20,7 +20,7 @@ pub(crate) struct Report {
     pub committed: u64,
     /// Transactions that have committed in a group, as far as the nodes have counted them since their last start.
     pub merged: u64,
-    /// Writes that have taken the fast path. This and the next four are counted like `merged`.
+    /// Writes that have taken the fast path. This and the other fast paths are counted like `merged`.
     pub fast_writes: u64,
     /// Those that have got a new version from the bound of a peer.
     pub fast_writes_renumbered: u64,
@@ -30,6 +30,18 @@ pub(crate) struct Report {
     pub fast_commits: u64,
     /// Those that have needed one after all.
     pub fast_commits_prepared: u64,
+    /// Conditional writes and locks that were tried in a fast round.
+    pub fast_rounds: u64,
+    /// Those that no replica has stored.
+    pub fast_rounds_declined: u64,
+    /// Those that an ordinary round had to settle.
+    pub fast_rounds_in_doubt: u64,
+    /// Fast attempts at transactions.
+    pub fast_transactions: u64,
+    /// Those that have gone on with an ordinary validation.
+    pub fast_transactions_validated: u64,
+    /// Those that have needed a round for an apply.
+    pub fast_applies_prepared: u64,
     /// Transactions that only read, and were answered.
     pub snapshots: u64,
     /// Transactions with a false condition or bound.
@@ -159,11 +171,7 @@ impl Report {
         self.undecided += other.undecided;
         self.committed += other.committed;
         self.merged += other.merged;
-        self.fast_writes += other.fast_writes;
-        self.fast_writes_renumbered += other.fast_writes_renumbered;
-        self.fast_writes_queried += other.fast_writes_queried;
-        self.fast_commits += other.fast_commits;
-        self.fast_commits_prepared += other.fast_commits_prepared;
+        self.add_fast_paths(other);
         self.snapshots += other.snapshots;
         self.rejected += other.rejected;
         self.in_doubt += other.in_doubt;
@@ -215,5 +223,19 @@ impl Report {
         self.excused_forgotten_promise += other.excused_forgotten_promise;
         self.excused_move_rate += other.excused_move_rate;
         self.excused_slow_proposer += other.excused_slow_proposer;
+    }
+
+    fn add_fast_paths(&mut self, other: &Report) {
+        self.fast_writes += other.fast_writes;
+        self.fast_writes_renumbered += other.fast_writes_renumbered;
+        self.fast_writes_queried += other.fast_writes_queried;
+        self.fast_commits += other.fast_commits;
+        self.fast_commits_prepared += other.fast_commits_prepared;
+        self.fast_rounds += other.fast_rounds;
+        self.fast_transactions += other.fast_transactions;
+        self.fast_rounds_declined += other.fast_rounds_declined;
+        self.fast_rounds_in_doubt += other.fast_rounds_in_doubt;
+        self.fast_transactions_validated += other.fast_transactions_validated;
+        self.fast_applies_prepared += other.fast_applies_prepared;
     }
 }

@@ -96,6 +96,12 @@ fn count_paths(counts: &mut Report, metrics: &str) {
         (&mut counts.fast_writes_renumbered, "kvstore_fast_path_fallbacks_total", "\"new_version\""),
         (&mut counts.fast_writes_queried, "kvstore_fast_path_fallbacks_total", "\"version_query\""),
         (&mut counts.fast_commits_prepared, "kvstore_fast_path_fallbacks_total", "\"prepare\""),
+        (&mut counts.fast_rounds, "kvstore_fast_paths_total", "\"round\""),
+        (&mut counts.fast_transactions, "kvstore_fast_paths_total", "\"transaction\""),
+        (&mut counts.fast_rounds_declined, "kvstore_fast_path_fallbacks_total", "\"proposer\""),
+        (&mut counts.fast_rounds_in_doubt, "kvstore_fast_path_fallbacks_total", "\"settle\""),
+        (&mut counts.fast_transactions_validated, "kvstore_fast_path_fallbacks_total", "\"validate\""),
+        (&mut counts.fast_applies_prepared, "kvstore_fast_path_fallbacks_total", "\"apply\""),
     ] {
         let line = metrics.lines().find(|line| line.starts_with(family) && line.contains(label));
         *count += line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or(0);

@@ -80,6 +80,7 @@ use self::memtable::Memtable;
 use self::options::Options;
 use self::paxos::acceptor::Acceptor;
 use self::paxos::promises::Promises;
+use self::paxos::queued_rows::QueuedRows;
 use self::recovery::gaps::Gaps;
 use self::repair_state::RepairState;
 use self::repair_state::file::RepairFile;
@@ -123,6 +124,7 @@ pub struct Store {
     /// While only a part of a record is in the memtable, the oldest version in that part.
     partial_record: Cell<Option<Version>>,
     pub(crate) acceptor: Acceptor,
+    queued_rows: RefCell<QueuedRows>,
     pub(crate) feed: ChangeFeed,
     pub(crate) cleanup: Cleanup,
     pub(crate) manual_compaction: ManualCompaction,

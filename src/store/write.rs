@@ -52,6 +52,9 @@ impl Store {
             return Err(WriteRejected::Closed);
         }
         let appended = self.wal.append(rows, ticket);
+        if appended.is_ok() {
+            self.queued_rows.borrow_mut().on_appended(rows);
+        }
         if appended.is_ok() && format > self.row_format.get() {
             self.queued_row_format.update(|queued| queued.max(format));
             self.wal.require_hook_for_last();
@@ -148,6 +151,7 @@ impl Store {
         if self.admission.is_check_due() {
             self.update_admission();
         }
+        self.queued_rows.borrow_mut().on_finished(group.tickets.len());
         for ticket in &group.tickets {
             self.shared.completions().push(Completion { ticket: *ticket, result: Ok(()) });
         }
@@ -298,6 +302,7 @@ impl Store {
                 _ => WriteFailure::Unknown,
             };
             self.update_admission();
+            self.queued_rows.borrow_mut().on_finished(tickets.len());
             for ticket in tickets {
                 self.shared.completions().push(Completion { ticket: *ticket, result: Err(why) });
             }

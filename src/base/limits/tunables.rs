@@ -35,6 +35,10 @@ pub(crate) struct Tunables {
     pub optimistic_attempts: u32,
     /// Transactions with different popular keys merge if a common one is written this many times as often.
     pub popular_key_lead: u32,
+    /// How long the requests for a key go to its proposer after a fast round has met another write.
+    pub busy_key_time: Duration,
+    /// A fast round builds only on a shorter row. It copies that row, and reserves no memory for it.
+    pub fast_round_row_bytes_limit: usize,
     /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
     pub expiry_index_bytes_per_core_max: usize,
     /// The number of data blocks that one partition of an index describes.
@@ -88,6 +92,8 @@ impl Default for Tunables {
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
             popular_key_lead: 2,
+            busy_key_time: Duration::from_secs(1),
+            fast_round_row_bytes_limit: 256 << 10,
             index_partition_blocks: 256,
             filter_partition_lines: 64,
             job_quantum: TIME_QUANTUM,

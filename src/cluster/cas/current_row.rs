@@ -78,6 +78,13 @@ impl<'a> CurrentRow<'a> {
         }
     }
 
+    /// True if `write` can be applied to the row now, and is not a retry of the request that has written it.
+    pub(crate) fn is_replaced_by(&self, write: &ConditionalWrite) -> bool {
+        let idempotency_hash = write.change.as_entry().metadata().0.idempotency_hash;
+        let is_retry = idempotency_hash.is_some() && idempotency_hash == self.idempotency_hash;
+        self.intent.is_none() && !is_retry && self.check(write.condition, write.if_present, write.effect).is_ok()
+    }
+
     /// True if `write` renews a lease: it names the version of a small value that expires, and changes only the expiry.
     pub(crate) fn is_renewed_by(&self, write: &ConditionalWrite) -> bool {
         if self.expiry_ms.is_none() || write.condition != Condition::Is(self.lineage.first) {

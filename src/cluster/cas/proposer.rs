@@ -3,6 +3,8 @@
 //! In a cluster, an attempt is a majority read, prepare and accept, repeated for the requests that remain. It skips the
 //! read if that is unlikely to decide anything. A preempted round waits for a random backoff and starts again.
 //!
+//! The first attempt may be a fast round instead, which builds on the local replica's row ([`Proposer::propose_over`]).
+//!
 //! A standalone node needs no Paxos. It waits until earlier writes in the log are durable, reads the key and logs the
 //! new row.
 //!
@@ -38,6 +40,8 @@ pub(crate) struct Proposer<A, F> {
     row: Option<OwnedEntry>,
     /// The highest version or ballot seen for the key. The next ballot must exceed it.
     seen: Version,
+    /// While this is set, the key must get a round above it before a read may answer anything.
+    floor: Option<Version>,
     /// The number of consecutive lost rounds, which determines the backoff. A slow round counts as several.
     lost_rounds: u32,
     /// When the latest prepare phase began.
@@ -95,6 +99,8 @@ pub(crate) enum Event<F> {
     Reserved(Version),
     /// A replica has a promise or a row with this higher version.
     Preempted(Version),
+    /// No replica has stored the row of a fast round.
+    Declined,
     /// Too few replicas have confirmed the row in time.
     Unconfirmed,
     /// The action has failed, and nothing was stored.
@@ -130,6 +136,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             uses_paxos,
             row: None,
             seen: Version::ZERO,
+            floor: None,
             lost_rounds: 0,
             prepared_at: Instant::default(),
             guess: Guess::Allowed,
@@ -147,6 +154,41 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             self.queue.enqueue(waiter, proposal, deadline);
         }
         has_capacity
+    }
+
+    /// Makes the next attempt a round with a ballot above `floor`, even if no request writes.
+    pub(crate) fn require_round_above(&mut self, floor: Version) {
+        self.seen = self.seen.max(floor);
+        self.floor = self.floor.max(Some(floor));
+    }
+
+    /// Starts an idle proposer with a fast round, and returns its row and whether that only adds data. The row builds
+    /// on `local`, which the round has yet to show to be the newest of a majority.
+    pub(crate) fn propose_over(
+        &mut self,
+        local: Option<&OwnedEntry>,
+        ballot: Version,
+        now: Now,
+    ) -> (ProposedRow, bool) {
+        debug_assert!(self.uses_paxos && self.is_idle() && !self.queue.is_in_doubt());
+        self.queue.begin(now.instant);
+        let only_adds_data = self.queue.only_adds_data();
+        let proposed = self.queue.build_proposal(local, ballot.with_meta(true), now.wall_ms, true);
+        self.seen = proposed.row.version;
+        self.prepared_at = now.instant;
+        self.phase = Phase::Accept { ballot: proposed.row.version };
+        self.row = Some(proposed.row.clone());
+        (proposed, only_adds_data)
+    }
+
+    /// True if a row was proposed whose outcome is not known yet.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.queue.is_in_doubt()
+    }
+
+    /// Queues the blocked requests of an idle proposer again, which must then be started.
+    pub(crate) fn retry_blocked(&mut self) {
+        self.queue.retry_blocked();
     }
 
     /// Removes and returns the next result, together with its waiter.
@@ -228,7 +270,8 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
         let row = self.row.take();
         match (event, self.phase) {
             (Event::Done, Phase::DrainLog) => self.enter(Phase::Read, Action::Read),
-            (Event::Done, Phase::Accept { .. }) => {
+            (Event::Done, Phase::Accept { ballot }) => {
+                self.floor.take_if(|floor| *floor < ballot);
                 self.lost_rounds = 0;
                 let is_counting = self.queue.is_counting();
                 self.queue.on_chosen(row.as_ref(), now.wall_ms);
@@ -253,6 +296,10 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
                     // Plain writes never back off, so a longer wait does not help against them.
                     _ => self.back_off(by.has_meta()),
                 }
+            }
+            (Event::Declined, _) => {
+                self.queue.on_declined();
+                self.begin_attempt(false, now)
             }
             (Event::Unconfirmed, _) => self.back_off(true),
             (Event::Refused(why), Phase::Accept { ballot }) => {
@@ -300,7 +347,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             self.enter(Phase::Idle, Action::Finished)
         } else if !self.uses_paxos {
             self.enter(Phase::DrainLog, Action::DrainLog)
-        } else if skips_read || self.queue.expects_write() {
+        } else if skips_read || self.floor.is_some() || self.queue.expects_write() {
             self.reserve_versions()
         } else {
             self.enter(Phase::Read, Action::Read)

@@ -326,6 +326,14 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         rivals.min_by_key(|(_, request)| request.locks_for()).map(|(at, _)| at)
     }
 
+    /// Forgets the proposal of a fast round that no replica has stored. It was the first of its request.
+    pub(crate) fn on_declined(&mut self) {
+        for request in &mut self.active {
+            debug_assert!(request.attempts.len() <= 1, "no earlier proposal is in doubt");
+            request.attempts.clear();
+        }
+    }
+
     /// Handles an accept phase in which no replica stored the row of `ballot`. Each writing request fails with `why`,
     /// or ends as unknown if an earlier proposal of it is in doubt. If no request was writing, all requests of the step
     /// fail.

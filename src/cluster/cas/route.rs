@@ -7,7 +7,8 @@
 //!
 //! 1. Nothing is forwarded to a quiet or silent replica. The request is held until it answers or is suspect.
 //! 2. A replica that has stood in for an absent one finishes its round of a key before it gives that key back.
-//! 3. It relays the requests of members that have not noticed the return.
+//! 3. A replica relays the requests of members that pass over an earlier replica which it would use itself. They may
+//!    not have noticed a return, or their link to that replica may be broken.
 //! 4. A node that was absent offers each request to the later replicas first, because one may still stand in for it.
 //! 5. Until that node has had time to hear from all replicas again, it passes none of them over.
 
@@ -60,8 +61,13 @@ pub(crate) fn route(replicas: &[Candidate], situation: Situation) -> Route {
         return Route::AwaitRound;
     }
     // A request of an earlier replica is an offer, and must not travel back.
-    let is_offer = replicas.iter().take(own.unwrap_or(0)).any(|replica| Some(replica.node) == sender);
-    let is_relayed = !is_offer && has_returned(chosen) || own.is_some_and(|own| own < from);
+    let offered_by = replicas.iter().take(own.unwrap_or(0)).position(|replica| Some(replica.node) == sender);
+    let is_passed_over = |at: usize| match offered_by {
+        // A replica that was absent would offer the request to the sender again.
+        Some(offered_by) => at < offered_by && !replicas[at].was_absent,
+        None => own > Some(at),
+    };
+    let is_relayed = matches!(chosen, Proposer::Peer(at) if is_passed_over(at)) || own.is_some_and(|own| own < from);
     let chosen = match sender.filter(|_| !is_relayed) {
         Some(sender) if choose_for_forwarded(replicas, me, sender) != Proposer::Local => return Route::Refuse,
         Some(_) => Proposer::Local,
@@ -118,8 +124,21 @@ mod tests {
             ("0a,1,2", sent(0, 1), Route::Refuse),
             ("0a,1,2", sent(2, 1), Route::Forward(0)),
             ("0a,1,2", Situation { from: 1, has_round: true, ..sent(2, 1) }, Route::Propose),
-            ("0,1,2", sent(2, 1), Route::Propose),
             ("0a,1,2", sent(2, 9), Route::Propose),
+        ]);
+    }
+
+    #[test]
+    fn a_replica_relays_to_the_proposer_that_the_sender_does_not_reach() {
+        check(&[
+            ("0,1,2", sent(2, 1), Route::Forward(0)),
+            ("0,1,2", sent(1, 2), Route::Forward(0)),
+            ("0,1,2", Situation { from: 1, ..sent(2, 1) }, Route::Propose),
+            ("0,1,2", Situation { from: 1, ..sent(1, 2) }, Route::Refuse),
+            ("0!,1,2", sent(2, 1), Route::Propose),
+            ("0!,1,2", sent(1, 2), Route::Refuse),
+            ("0a,1,2", sent(1, 2), Route::Refuse),
+            ("0,1,2", sent(0, 2), Route::Refuse),
         ]);
     }
 

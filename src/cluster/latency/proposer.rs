@@ -9,6 +9,9 @@
 //! key's proposer confirms that, and becomes the *successor* of the node that asked. That node then forwards its own
 //! requests to the successor and refuses those of others, until the successor refuses a request or forwards one to it.
 //!
+//! A node that does not reach an earlier replica finds a successor in the same way, if only their link is broken: a
+//! later replica then relays its requests. It presumes so until that replica has refused one.
+//!
 //! The choice depends only on the order of a key's replicas, so keys with the same [`ReplicaOrder`] share a successor.
 
 use std::time::Duration;
@@ -73,6 +76,13 @@ pub(crate) fn choose_for_forwarded(replicas: &[Candidate], me: NodeId, sender: N
     choose(replicas, me, if sender_precedes { 0 } else { own })
 }
 
+/// Returns the position of the replica that probably relays this node's requests, if an earlier one is not up.
+pub(crate) fn presumed_successor(replicas: &[Candidate], me: NodeId) -> Option<usize> {
+    let own = replicas.iter().position(|replica| replica.node == me)?;
+    let passes_over = replicas[..own].iter().any(|replica| !replica.standing.remains_proposer());
+    (own + 1..replicas.len()).find(|at| passes_over && replicas[*at].standing.is_expected_to_answer())
+}
+
 /// A hash of a key's replicas in ring order. A collision is harmless, because any choice of a proposer is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ReplicaOrder(pub u64);
@@ -93,6 +103,8 @@ pub(crate) struct Successors(Map<ReplicaOrder, Succession>);
 struct Succession {
     /// The successor, with the time of its last confirmation.
     confirmed: Option<(NodeId, Instant)>,
+    /// When a peer has last refused to serve as the successor.
+    refused_at: Option<Instant>,
     next_search: Instant,
 }
 
@@ -104,6 +116,20 @@ impl Successors {
 
     pub(crate) fn confirm(&mut self, order: ReplicaOrder, node: NodeId, now: Instant) {
         self.0.entry(order).or_default().confirmed = Some((node, now));
+    }
+
+    /// Notes that `node` has not served a request as the successor.
+    pub(crate) fn on_refused(&mut self, order: ReplicaOrder, node: NodeId, now: Instant) {
+        self.remove(order, node);
+        self.0.entry(order).or_default().refused_at = Some(now);
+    }
+
+    /// True if a peer has lately refused to serve as the successor.
+    pub(crate) fn was_refused(&self, order: ReplicaOrder, now: Instant) -> bool {
+        self.0
+            .get(&order)
+            .and_then(|succession| succession.refused_at)
+            .is_some_and(|at| now.since(at) < SUCCESSOR_TIMEOUT)
     }
 
     /// Forgets the successor, if it is `node`.

@@ -11,7 +11,7 @@
 pub(crate) mod expiry;
 pub(crate) mod group;
 pub(crate) mod items;
-pub(super) mod step;
+pub(crate) mod step;
 
 #[cfg(test)]
 mod tests;

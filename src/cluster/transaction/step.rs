@@ -41,7 +41,7 @@ pub(in crate::cluster) fn verdict(step: &TransactionStep, current: &CurrentRow<'
 }
 
 /// Returns the row that the step stores under `ballot`. It has lineage also on a standalone node.
-pub(in crate::cluster) fn new_row(
+pub(crate) fn new_row(
     step: &TransactionStep,
     id: TransactionId,
     current: &CurrentRow<'_>,

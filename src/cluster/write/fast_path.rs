@@ -7,9 +7,12 @@
 //!
 //! ```text
 //!                           ┌ one confirms ─────────────▶ Send to the other replicas, including the coordinator's
-//!  SendIfNewest to peers ───┼ all decline or refuse ────▶ Restart: no replica has the row
+//!  Offer to peers ──────────┼ all decline or refuse ────▶ Restart: no replica has the row
 //!                           └ none confirms, one is lost ▶ Unknown
 //! ```
+//!
+//! Fast rounds and the commits of fast transactions take the same path, with other preconditions. A peer confirms those
+//! only by storing the row.
 //!
 //! Invariants:
 //! - A replica gets the row only after a majority has shown nothing as new since the request began.
@@ -39,6 +42,12 @@ impl FastPath {
         debug_assert!(asked != 0 && asked & spare == 0, "some peer is asked at once");
         FastPath { unanswered: asked, spare, bound: None }
     }
+
+    /// Makes spares of the peers that an `earlier` plan has not asked. Returns `None` if no peer is left to ask.
+    pub(crate) fn limited_to(self, earlier: &FastPath) -> Option<FastPath> {
+        let asked = self.unanswered & earlier.unanswered;
+        (asked != 0).then(|| FastPath::new(asked, (self.unanswered | self.spare) & !asked))
+    }
 }
 
 impl Write {
@@ -48,10 +57,15 @@ impl Write {
         let mut write = Write::start(targets, quorum, None, out);
         if !write.finished {
             out.truncate(usize::from(bugs::is_active(Bug::OwnCopyLoggedAtOnce)));
-            out.extend(write.targets.nodes(fast_path.unanswered).map(Action::SendIfNewest));
+            out.extend(write.targets.nodes(fast_path.unanswered).map(Action::Offer));
             write.fast_path = Some(fast_path);
         }
         write
+    }
+
+    /// True while no peer has confirmed the row of a fast path.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.fast_path.is_some()
     }
 
     /// Returns the peer that [`Event::Hedge`] would ask, if there is one.
@@ -86,7 +100,7 @@ impl Write {
             Event::Hedge => {
                 let spare = std::mem::take(&mut fast_path.spare);
                 fast_path.unanswered |= spare;
-                out.extend(self.targets.nodes(spare).map(Action::SendIfNewest));
+                out.extend(self.targets.nodes(spare).map(Action::Offer));
             }
             _ => fast_path.unanswered &= self.sent,
         }
@@ -129,7 +143,7 @@ mod tests {
         let mut out = Vec::new();
         let mut write = Write::start_fast(&targets, Quorum::stable(3, 2), fast_path, &mut out);
         write.await_replica(OWN);
-        assert_eq!(out, [NEAR, FAR].map(Action::SendIfNewest)[..1 + usize::from(asks_both)]);
+        assert_eq!(out, [NEAR, FAR].map(Action::Offer)[..1 + usize::from(asks_both)]);
         for (event, expected) in steps {
             out.clear();
             write.on(*event, &mut out);
@@ -164,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_lost_peer_leaves_the_outcome_to_the_other() {
-        let hedge = (Event::Hedge, &[Action::SendIfNewest(FAR)][..]);
+        let hedge = (Event::Hedge, &[Action::Offer(FAR)][..]);
         check(false, &[(Event::Lost(NEAR), &[]), hedge, (Event::Confirmed(FAR), &[Action::Send(OWN)])]);
         check(false, &[hedge, (Event::Lost(NEAR), &[]), (Event::Declined(FAR, NEWER), &UNKNOWN)]);
         check(true, &[(Event::Declined(FAR, NEWER), &[]), (Event::Deadline, &UNKNOWN)]);

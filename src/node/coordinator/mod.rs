@@ -6,7 +6,7 @@
 //! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
 //!   rows no longer share their replicas.
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises. `fast_write` saves that query.
-//! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
+//! - `cas` runs compare-and-set, and `transaction` builds transactions on it. `fast_round` saves both a round trip.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `median_read` continues a read whose repair full disks have refused. `read_machine` holds either state machine.
 //! - `waiting_reads` limits the reads that wait, and paces those of a multi-get.
@@ -26,6 +26,7 @@
 pub(super) mod batch;
 mod cas;
 pub(super) mod expiry;
+mod fast_round;
 mod fast_write;
 mod local_read;
 mod median_read;
@@ -50,6 +51,7 @@ use std::rc::Rc;
 
 use self::batch::Batch;
 use self::cas::Cas;
+use self::fast_round::PendingFastRound;
 use self::local_read::LocalRead;
 use self::quorum_query::QuorumQueries;
 use self::read::PendingRead;
@@ -89,6 +91,7 @@ enum Pending {
     LocalRead(LocalRead),
     Write(PendingWrite),
     Read(PendingRead),
+    FastRound(Box<PendingFastRound>),
     Split(Box<SplitWrite>),
     /// A request that is restarted after a short delay.
     Delayed(Restart),

@@ -322,6 +322,7 @@ impl Coordinator {
             && core.replicas().is_complete_replica(&core.shards, hash)
             // With N = 1, the only replica is a majority, so the read must respect promises.
             && (members.replication_factor() > 1 || !core.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
+            && !core.shards.local(shard).is_some_and(|store| store.holds_reads_of(hash.whole_key()))
             && self.rng.u32(..CHECK_ONE_IN) > 0
     }
 

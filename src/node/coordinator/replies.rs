@@ -44,12 +44,15 @@ impl Coordinator {
             (To::ReadRepair(ticket), Reply::Applied(outcome)) => self.on_local_repair(core, ticket, outcome),
             (To::Write(ticket), Reply::Applied(outcome)) => self.on_local_write(core, ticket, outcome),
             (To::Write(ticket), Reply::Done) => self.retry_own_copy(core, ticket),
+            (To::FastRound(ticket), reply) => self.on_fast_round_reply(core, ticket, &reply),
             (To::Split(ticket), reply) => self.on_split_reply(core, ticket, &reply),
             (To::Delayed(ticket), Reply::Done) => self.run_delayed(core, ticket),
             (To::Query(ticket), reply) => self.on_query_reply(core, ticket, None, reply),
             (To::ScanPage { scan, source }, Reply::Page(page)) => self.scans.on_local_page(core, scan, source, page),
             (To::Cas(ticket), reply) => self.with_cas(core, |cas, core| cas.on_step(core, ticket, reply)),
             (To::BlockedCas(ticket), Reply::Done) => self.with_cas(core, |cas, core| cas.check_blocked(core, ticket)),
+            (To::UnblockedCas(ticket), Reply::Done) => self.with_cas(core, |cas, core| cas.unblock(core, ticket)),
+            (To::HeldCas, Reply::Done) => self.cas.held.retry_soon(core),
             (To::PreemptedWrite(ticket), reply) => {
                 self.with_cas(core, |cas, core| cas.on_row_resolved(core, ticket, &reply));
             }

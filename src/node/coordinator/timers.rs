@@ -29,7 +29,10 @@ impl Coordinator {
     /// When [`Coordinator::poll_timers`] or the upkeep of history has work next.
     pub(crate) fn wake_at(&self, core: &mut Core) -> Option<Instant> {
         let requests = core.timers.next_at(|timer| match timer {
-            Timer::Read(ticket) | Timer::Write(ticket) => self.pending.get(ticket).is_some(),
+            Timer::Read(ticket) | Timer::Write(ticket) | Timer::LateReplicas(ticket) | Timer::SilentPeer(ticket) => {
+                self.pending.get(ticket).is_some()
+            }
+            Timer::OwnPromise(ticket) => self.awaits_own_promise(ticket),
             Timer::Query(ticket) => self.queries.is_pending(ticket),
             Timer::ForwardedCas(ticket) => self.cas.is_forwarded(ticket),
             Timer::HeldCas => !self.cas.held.is_empty(),
@@ -45,7 +48,10 @@ impl Coordinator {
         while let Some(timer) = pop_due(&mut core.timers.checks, now) {
             match timer {
                 Timer::Read(ticket) => self.hedge_read(core, ticket, now),
-                Timer::Write(ticket) => self.on_write_late(core, ticket),
+                Timer::Write(ticket) => self.hedge_fast_path(core, ticket),
+                Timer::LateReplicas(ticket) => self.on_replicas_late(core, ticket),
+                Timer::SilentPeer(ticket) => self.on_peer_silent(core, ticket),
+                Timer::OwnPromise(ticket) => self.on_own_promise_late(core, ticket),
                 Timer::Query(ticket) => self.hedge_query(core, ticket),
                 Timer::ForwardedCas(ticket) => self.with_cas(core, |cas, core| cas.check_proposer(core, ticket)),
                 Timer::HeldCas => self.retry_held_cas(core, now),
@@ -60,7 +66,11 @@ impl Coordinator {
                 Timer::Query(ticket) => self.finish_query(core, ticket),
                 Timer::ForwardedCas(ticket) => self.with_cas(core, |cas, core| cas.abandon(core, ticket)),
                 Timer::Scan(ticket) => self.scans.on_deadline(core, ticket),
-                Timer::HeldCas | Timer::LatePages(_) => unreachable!("these are no deadlines"),
+                Timer::HeldCas
+                | Timer::LatePages(_)
+                | Timer::LateReplicas(_)
+                | Timer::SilentPeer(_)
+                | Timer::OwnPromise(_) => unreachable!("these are no deadlines"),
             }
         }
     }

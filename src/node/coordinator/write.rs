@@ -26,7 +26,8 @@ use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::fast_write::{peer_asked_by, plan_fast_path};
+use super::fast_round::BusyKeys;
+use super::fast_write::{Precondition, peer_asked_by, plan_fast_path};
 use super::steps::Steps;
 use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs;
@@ -54,7 +55,6 @@ use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::failure::{Failure, FreeSpace};
-use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::small_list::SmallList;
 
@@ -83,10 +83,10 @@ pub(super) struct PendingWrite {
     /// Holds the epoch watermark of the links back while the write is in flight.
     pub placement: Rc<Placement>,
     pub request: WriteRequest,
-    /// True if peers get the row before the local replica does.
-    is_fast: bool,
+    /// Present if peers get the row before the local replica does.
+    precondition: Option<Precondition>,
     version: Version,
-    purpose: Purpose,
+    pub purpose: Purpose,
     /// The replicas that stored the write below a higher promise. `promised` is the highest of those ballots.
     preempted: Vec<NodeId>,
     promised: Version,
@@ -126,7 +126,7 @@ impl PendingWrite {
         if core.replicas().is_me(node) {
             let reply_to = CoordinatorTicket::Write(ticket).into();
             let sent = core.shards.apply(self.request.shard, &rows, promise_check, reply_to);
-            return sent.map_err(|failure| match failure {
+            return sent.map(|()| self.on_own_copy_queued(core)).map_err(|failure| match failure {
                 Failure::Full(_) => write::Refusal::Full,
                 Failure::Closed => write::Refusal::Closed,
                 _ => write::Refusal::Busy,
@@ -151,11 +151,34 @@ impl PendingWrite {
     }
 
     /// Schedules a look at the replicas of the write's clients, if it waits only for those.
-    #[inline(never)] // Keeps the caller small, which plain writes pass through.
     fn limit_wait_for_replicas(&self, core: &mut Core, ticket: u64) {
         if self.state_machine.awaited_beyond_quorum().next().is_some() {
             let due = core.now() + HUNG_AFTER;
-            core.timers.schedule_check(due, Timer::Write(ticket));
+            core.timers.schedule_check(due, Timer::LateReplicas(ticket));
+        }
+    }
+
+    /// Does what only a Paxos proposal needs after an event.
+    #[inline(never)] // Keeps the caller small, which plain writes pass through.
+    fn follow_proposal(&self, core: &mut Core, ticket: u64, event: write::Event, busy_keys: &mut BusyKeys) {
+        note_progress(core, event);
+        self.limit_wait_for_replicas(core, ticket);
+        if let write::Event::Declined(..) | write::Event::Refused(..) = event
+            && self.precondition.is_some()
+        {
+            let now = core.now();
+            busy_keys.insert(core, self.request.hash);
+            core.timers.schedule_check(now + HUNG_AFTER, Timer::SilentPeer(ticket));
+        }
+    }
+
+    /// Holds local reads until the own copy of a fast round is durable, because the answer does not wait for that.
+    fn on_own_copy_queued(&self, core: &Core) {
+        if let Some(Precondition::NothingAbove { .. }) = self.precondition
+            && let Some(store) = core.shards.local(self.request.shard)
+        {
+            store.hold_reads(&self.request.rows[0].key);
+            store.hold_scans();
         }
     }
 
@@ -298,7 +321,7 @@ impl Coordinator {
         self.replicate(core, request, version, purpose, client_nodes, None);
     }
 
-    /// Like [`Coordinator::start_replication`]. With a `fast_path`, the version has yet to be confirmed.
+    /// Like [`Coordinator::start_replication`]. With an `offer`, a peer must first confirm its precondition.
     pub(super) fn replicate(
         &mut self,
         core: &mut Core,
@@ -306,7 +329,7 @@ impl Coordinator {
         version: Version,
         purpose: Purpose,
         client_nodes: impl IntoIterator<Item = NodeId>,
-        fast_path: Option<FastPath>,
+        offer: Option<(FastPath, Precondition)>,
     ) {
         if request.until_ms.is_some_and(|until_ms| until_ms.get() < core.shards.now_ms()) {
             return self.reply(core, request.client, Reply::Written(Err(Failure::Busy)));
@@ -329,7 +352,7 @@ impl Coordinator {
             return self.reply(core, request.client, Reply::Written(Err(failure)));
         }
         let mut steps = self.write_steps.take();
-        let is_fast = fast_path.is_some();
+        let (fast_path, precondition) = offer.unzip();
         let mut state_machine = match fast_path {
             Some(fast_path) => Write::start_fast(targets, quorum, fast_path, &mut steps.actions),
             None => Write::start(targets, quorum, None, &mut steps.actions),
@@ -346,7 +369,7 @@ impl Coordinator {
         }
         let pending = Pending::Write(PendingWrite {
             state_machine,
-            is_fast,
+            precondition,
             version,
             purpose,
             placement,
@@ -369,8 +392,7 @@ impl Coordinator {
         let mut steps = self.write_steps.take();
         pending.state_machine.on(event, &mut steps.actions);
         if pending.purpose == Purpose::Paxos {
-            note_progress(core, event);
-            pending.limit_wait_for_replicas(core, ticket);
+            pending.follow_proposal(core, ticket, event, &mut self.cas.busy_keys);
         }
         if !steps.actions.is_empty() {
             self.run_write_actions(core, ticket, &mut steps, None);
@@ -378,24 +400,20 @@ impl Coordinator {
         self.write_steps.put_back(steps);
     }
 
-    /// Answers a Paxos proposal that waits only for hung replicas of its clients, or hedges a fast write.
-    pub(super) fn on_write_late(&mut self, core: &mut Core, ticket: u64) {
+    /// Answers a Paxos proposal that waits only for hung replicas of its clients.
+    pub(super) fn on_replicas_late(&mut self, core: &mut Core, ticket: u64) {
         let Some(Pending::Write(pending)) = self.pending.get(ticket) else {
             return;
         };
-        if pending.purpose == Purpose::Paxos {
-            let now = core.now();
-            let mut are_all_hung = true;
-            for node in pending.state_machine.awaited_beyond_quorum() {
-                are_all_hung &= core.peers_mut().is_some_and(|peers| peers.detector.on_late(now, node));
-            }
-            if are_all_hung {
-                self.on_write_event(core, ticket, write::Event::Late);
-            } else {
-                pending.limit_wait_for_replicas(core, ticket);
-            }
-        } else if let Some(spare) = pending.state_machine.spare_peer() {
-            self.hedge_fast_write(core, ticket, spare);
+        let now = core.now();
+        let mut are_all_hung = true;
+        for node in pending.state_machine.awaited_beyond_quorum() {
+            are_all_hung &= core.peers_mut().is_some_and(|peers| peers.detector.on_late(now, node));
+        }
+        if are_all_hung {
+            self.on_write_event(core, ticket, write::Event::Late);
+        } else {
+            pending.limit_wait_for_replicas(core, ticket);
         }
     }
 
@@ -410,16 +428,24 @@ impl Coordinator {
     /// Handles a peer's response to a write.
     pub(super) fn on_peer_write(&mut self, core: &mut Core, ticket: u64, node: NodeId, response: &PeerResponse) {
         if let PeerResponse::Preempted(by) = response {
-            self.note_preempted_write(ticket, node, *by);
+            self.note_preempted_write(core, ticket, node, *by);
         }
         self.on_write_event(core, ticket, event_of(node, response));
     }
 
     /// Records that a replica has stored a write below the ballot that it had promised.
-    fn note_preempted_write(&mut self, ticket: u64, node: NodeId, by: Version) {
-        if let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) {
-            pending.preempted.push(node);
-            pending.promised = pending.promised.max(by);
+    fn note_preempted_write(&mut self, core: &Core, ticket: u64, node: NodeId, by: Version) {
+        let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        pending.preempted.push(node);
+        pending.promised = pending.promised.max(by);
+        // The promise may be that of a fast round, which the other replicas decline. They then choose this proposal,
+        // and giving it up now would leave it in doubt.
+        if let Some(peers) = core.peers().filter(|_| pending.purpose == Purpose::Paxos) {
+            let now = core.now();
+            let will_answer = |node| peers.standing(now, node).may_be_relied_on() && !peers.detector.is_hung(node);
+            pending.state_machine.await_replicas(will_answer);
         }
     }
 
@@ -431,7 +457,7 @@ impl Coordinator {
         let event = match outcome {
             Ok(()) => write::Event::Applied(me),
             Err(Failure::Preempted(by)) => {
-                self.note_preempted_write(ticket, me, by);
+                self.note_preempted_write(core, ticket, me, by);
                 write::Event::Applied(me)
             }
             Err(Failure::Full(_)) => write::Event::Refused(me, write::Refusal::Full),
@@ -457,7 +483,8 @@ impl Coordinator {
                 write::Action::Send(node) => match pending.send(core, now, node, ticket) {
                     Ok(()) => {}
                     // A peer has the row already, so it is too late to refuse the write.
-                    Err(write::Refusal::Busy) if core.replicas().is_me(node) && pending.is_fast => {
+                    Err(write::Refusal::Busy) if core.replicas().is_me(node) && pending.precondition.is_some() => {
+                        pending.state_machine.await_replica(node);
                         core.shards.wake_after(OWN_COPY_RETRY_DELAY, CoordinatorTicket::Write(ticket).into());
                     }
                     // The local replica is sent the write first, so no replica has it yet. If the others stored it
@@ -471,9 +498,9 @@ impl Coordinator {
                     }
                     Err(refusal) => steps.events.push(write::Event::Refused(node, refusal)),
                 },
-                write::Action::SendIfNewest(node) => {
-                    let message =
-                        Message::Paxos(PaxosMessage::AcceptIfNewest { row: pending.request.rows[0].as_row() });
+                write::Action::Offer(node) => {
+                    let precondition = pending.precondition.as_ref().expect("only a fast path makes offers");
+                    let message = Message::Paxos(precondition.offer(pending.request.rows[0].as_row()));
                     if let Err(refusal) = pending.send_to_peer(core, now, node, ticket, &message) {
                         steps.events.push(write::Event::Refused(node, refusal));
                     }
@@ -557,6 +584,7 @@ fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
         PeerResponse::Refused(RefusalReason::Busy | RefusalReason::Outdated) => {
             write::Event::Refused(node, write::Refusal::Busy)
         }
+        PeerResponse::Refused(RefusalReason::Contended) => write::Event::Declined(node, None),
         PeerResponse::Refused(RefusalReason::Full) => write::Event::Refused(node, write::Refusal::Full),
         PeerResponse::Refused(RefusalReason::Closed | RefusalReason::Unsupported) => {
             write::Event::Refused(node, write::Refusal::Closed)

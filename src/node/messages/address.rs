@@ -59,6 +59,8 @@ pub(crate) enum CoordinatorTicket {
     ReadRepair(u64),
     /// A write over replicas, for the local one.
     Write(u64),
+    /// A fast round, for its own promise and then for its write.
+    FastRound(u64),
     /// One part of a write that was split because its rows no longer share their replicas.
     Split(u64),
     /// A request that is restarted after a delay.
@@ -71,6 +73,10 @@ pub(crate) enum CoordinatorTicket {
     Cas(u64),
     /// The compare-and-set queue of a key, for the next check of its requests that wait for an intent.
     BlockedCas(u64),
+    /// The same requests, for the news that a transaction is applying its value.
+    UnblockedCas(u64),
+    /// All requests that are held back from their proposers, for a sync that one of them awaits.
+    HeldCas,
     /// A plain write that was preempted by a Paxos promise, for one of its rows.
     PreemptedWrite(u64),
     /// A conditional write that accepts several versions, for its current attempt.
@@ -217,6 +223,12 @@ impl From<CoordinatorTag> for RequestTag {
 pub(crate) enum Timer {
     Read(u64),
     Write(u64),
+    /// A Paxos proposal that has its majority, and waits for further replicas.
+    LateReplicas(u64),
+    /// A Paxos proposal on the fast path that one peer has declined, and that the other has not answered.
+    SilentPeer(u64),
+    /// A fast round whose own promise is not durable yet.
+    OwnPromise(u64),
     Query(u64),
     ForwardedCas(u64),
     /// All requests that are held back from their proposers.

@@ -134,6 +134,8 @@ pub(crate) enum CoreRequest {
     Read(Box<[u8]>, Required),
     /// Queue a transaction for the popular keys with these fingerprints, so that it commits together with others.
     Transaction(Box<TransactionRequest>, Box<[u64]>),
+    /// Run a step of a fast transaction for this key.
+    FastStep(Box<(Box<[u8]>, FastStep)>),
     /// Read or write only the local replica.
     Local(LocalRequest),
     /// Return the counters of the receiving core and its shards.
@@ -170,6 +172,8 @@ pub(crate) enum LocalRequest {
     Newest { shard: u16, keys: Vec<Box<[u8]>>, horizon: Version, bootstrapping: bool },
     /// Paxos prepare: promise `ballot`, and return the key's row.
     Promise { key: Box<[u8]>, ballot: Version, only_adds_data: bool },
+    /// Succeed if the key has no row above this version.
+    CheckVersion { key: Box<[u8]>, version: Version },
     /// Store rows that already have their versions.
     Apply { promise_check: PromiseCheck, shard: u16, rows: Vec<OwnedRow> },
     /// Read one page of a scan.
@@ -191,6 +195,21 @@ pub(crate) enum LocalRequest {
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
     Compaction { starts: bool },
 }
+
+/// What the fast attempt of a transaction does with one key. A row must be written in `epoch`.
+pub(crate) enum FastStep {
+    /// Return the local row, if the key is free.
+    Inspect,
+    /// Store this row, which has the intent, by a fast round over the row with the version `over`.
+    Lock { row: OwnedEntry, over: Version, adds_data: bool, epoch: u64 },
+    /// Admit other rounds again, after the lock with this ballot has ended in doubt.
+    EndLock(Version),
+    /// Store this row, whose version directly follows that of the lock.
+    Apply { row: OwnedEntry, epoch: u64 },
+}
+
+/// A key, and the version of the row that a transaction has locked or read there.
+pub(crate) type ValidatedKey = (Box<[u8]>, Version);
 
 /// A client's transaction.
 pub(crate) struct TransactionRequest {
@@ -219,11 +238,13 @@ pub(crate) struct CasRequest {
     pub forwarded_by: Option<NodeId>,
     /// For how long the request has been held back from its proposers, on this member and on those before it.
     pub held_for: Duration,
+    /// If it is set, this node answers from a round with a higher ballot. It is not sent to other members.
+    pub floor: Option<Version>,
 }
 
 impl CasRequest {
     pub(crate) fn new(key: Box<[u8]>, proposal: Proposal) -> CasRequest {
-        CasRequest { key, proposal, forwarded_by: None, held_for: Duration::ZERO }
+        CasRequest { key, proposal, forwarded_by: None, held_for: Duration::ZERO, floor: None }
     }
 
     /// Returns a request that only reads a key through its proposer, which also closes the key's open promises.

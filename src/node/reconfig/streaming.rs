@@ -328,6 +328,8 @@ impl Streaming {
             let hash = self.partitioner.hash(&key);
             let is_settled = async || match store.version_from_disk(&key, hash.whole_key()).await {
                 Ok(Some(version)) if version >= ballot => Ok(()),
+                // A fast round has withdrawn the promise.
+                Ok(version) if store.acceptor.promised_above(&key, version.unwrap_or_default()).is_none() => Ok(()),
                 _ => Err(Delay::Expected),
             };
             if self.paxos_slices.contains(hash.slice()) {

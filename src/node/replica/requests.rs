@@ -12,10 +12,13 @@ use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, JOINED_PAGES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
+    TRANSACTION_ATTEMPT_MAX,
 };
-use crate::base::record::{OwnedEntry, Row};
+use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
+use crate::base::time::millis;
+use crate::base::version::Version;
 use crate::cluster::digest::Digest;
 use crate::cluster::majority;
 use crate::node::messages::address::{PeerRequestId, ReplyTo};
@@ -86,6 +89,10 @@ impl LinkContext<'_> {
             );
             return Ok(());
         };
+        if store.holds_reads_of(hash.whole_key()) {
+            self.shards.read_later(store, 0, key.into(), hash, promise_check, reply_to);
+            return Ok(());
+        }
         let got = store.get(key, hash.whole_key(), |entry| {
             writer.send(&match promise_check.check(&store, key, entry.map(|entry| entry.version)) {
                 Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
@@ -135,6 +142,44 @@ impl LinkContext<'_> {
         Ok(())
     }
 
+    /// Takes part in a peer's fast round. Returns false if it declines. There is no early `Confirmed`, because a crash
+    /// before the sync would lose the promise.
+    fn accept_over(
+        &mut self,
+        writer: &mut ReplyWriter<'_>,
+        row: Row<'_>,
+        over: Version,
+        only_adds_data: bool,
+    ) -> Result<bool, RefusalReason> {
+        let hash = self.shards.partitioner().hash(row.key);
+        let shard = hash.shard(self.shards.owners.shards());
+        if only_adds_data && self.shards.local(shard).is_some_and(|store| store.refuses_puts()) {
+            return Err(RefusalReason::Full);
+        }
+        let reply_to = ReplyTo::Peer(writer.request_id);
+        let is_accepted = !self.is_bootstrapping(hash) && self.shards.accept_over(shard, row, over, reply_to)?;
+        if is_accepted && bugs::is_active(Bug::FastRoundConfirmedEarly) {
+            writer.send(&Message::Paxos(PaxosMessage::Confirmed));
+        }
+        Ok(is_accepted)
+    }
+
+    /// Begins to validate a peer's transaction, and stores its commit if that succeeds. Returns false if it declines at
+    /// once.
+    fn accept_if_unchanged(&mut self, request_id: PeerRequestId, row: Row<'_>, versions: &[(&[u8], Version)]) -> bool {
+        let partitioner = self.shards.partitioner();
+        let shard = partitioner.hash(row.key).shard(self.shards.owners.shards());
+        let is_complete = versions.iter().all(|(key, _)| !self.is_bootstrapping(partitioner.hash(key)));
+        // After a longer time, a key could have been deleted and its tombstone purged, which the check would miss.
+        let is_recent = self.shards.now_ms() < row.entry.version.wall_ms() + millis(TRANSACTION_ATTEMPT_MAX / 2);
+        let may_validate = is_complete && is_recent && self.shards.has_rows(shard);
+        if may_validate {
+            let versions = versions.iter().map(|(key, version)| (Box::from(*key), *version)).collect();
+            self.shards.check_unchanged(versions, Some(OwnedRow::of(&row)), ReplyTo::Peer(request_id));
+        }
+        may_validate
+    }
+
     /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported
     /// whether it still has rows to send to this node, and `peer_epoch` is the latest epoch that it knows.
     pub(super) fn serve_paxos(
@@ -145,6 +190,7 @@ impl LinkContext<'_> {
         peer_epoch: u64,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
+        let is_in_step = peer_has_reported && peer_epoch == self.cluster.members.placement.number;
         match *message {
             PaxosMessage::VersionQuery { horizon, ref keys } => {
                 let bootstrapping = !peer_has_reported
@@ -155,11 +201,19 @@ impl LinkContext<'_> {
                 Ok(())
             }
             PaxosMessage::Accept { ref rows } => self.write(writer.request_id, rows, PromiseCheck::Enforce),
-            PaxosMessage::AcceptIfNewest { row } => self.accept_if_newest(
-                writer,
-                row,
-                peer_has_reported && peer_epoch == self.cluster.members.placement.number,
-            ),
+            PaxosMessage::AcceptIfNewest { row } => self.accept_if_newest(writer, row, is_in_step),
+            PaxosMessage::AcceptOver { row, over, only_adds_data } => {
+                if !(is_in_step && self.accept_over(writer, row, over, only_adds_data)?) {
+                    writer.send(&Message::Paxos(PaxosMessage::Declined { bound: None }));
+                }
+                Ok(())
+            }
+            PaxosMessage::AcceptIfUnchanged { row, ref versions } => {
+                if !(is_in_step && self.accept_if_unchanged(writer.request_id, row, versions)) {
+                    writer.send(&Message::Paxos(PaxosMessage::Declined { bound: None }));
+                }
+                Ok(())
+            }
             PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
             PaxosMessage::FencedRead { key, fence } => self.read(writer, key, false, PromiseCheck::Fence(fence)),
             PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
@@ -176,10 +230,9 @@ impl LinkContext<'_> {
                 let least = majority(self.cluster.members.replication_factor());
                 proposal.needed = proposal.needed.max(Needed::AtLeast(least));
                 let request = CasRequest {
-                    key: key.into(),
-                    proposal,
                     forwarded_by: self.cluster.peers.member_table.find(writer.name),
                     held_for: Duration::from_millis(held_ms.into()),
+                    ..CasRequest::new(key.into(), proposal)
                 };
                 self.hand_over(writer.request_id, CoreRequest::Cas(Box::new(request)));
                 Ok(())

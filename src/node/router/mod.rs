@@ -49,6 +49,7 @@ impl Router {
             CoreRequest::Transaction(request, popular) => {
                 coordinator.queue_transaction(core, reply_to, *request, popular.into());
             }
+            CoreRequest::FastStep(step) => coordinator.run_fast_step(core, reply_to, step.0, step.1),
             CoreRequest::Local(request) => core.shards.serve(reply_to, request),
             CoreRequest::Backup(request) => {
                 let unsent = core.members().map_or(Slices::NONE, |members| repair.unsent_slices(members));

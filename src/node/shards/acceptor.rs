@@ -3,12 +3,13 @@
 
 use std::rc::Rc;
 
-use super::{PendingOp, Shards};
+use super::{OnCommit, PendingOp, Shards};
 use crate::base::hash::KeyHash;
 use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::node::messages::address::ReplyTo;
-use crate::node::messages::mesh::{CoreRequest, LocalRequest, Reply, VersionBound};
+use crate::node::messages::mesh::{CoreRequest, LocalRequest, PromiseCheck, Reply, VersionBound};
 use crate::node::shared::failure::Failure;
 use crate::store::Store;
 
@@ -149,9 +150,59 @@ impl Shards {
             return Err(self.disk_full_failure(shard));
         }
         self.observe(ballot);
+        if let Some(own) = store.acceptor.refusing_round(&store, &key, matches!(reply_to, ReplyTo::Coordinator(_))) {
+            self.reply_soon(reply_to, Reply::Got(Err(Failure::Preempted(own))));
+            return Ok(());
+        }
         let ticket = self.tickets.reserve();
         let taken = store.acceptor.promise(&store, &key, ballot, ticket);
         self.tickets.put_back(ticket, PendingOp::Promised { reply_to, key, ballot, since_ms: self.wall_ms });
         taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))
+    }
+
+    /// Promises the ballot of this node's fast round over the row with the version `over`. Returns false if the key is
+    /// not free for that. Otherwise a reply follows when the promise is durable.
+    pub(crate) fn begin_own_round(
+        &mut self,
+        shard: u16,
+        key: &[u8],
+        over: Version,
+        ballot: Version,
+        reply_to: ReplyTo,
+    ) -> bool {
+        let Some(store) = self.store_for_fast_round(shard, key, over, ballot) else {
+            return false;
+        };
+        self.observe(ballot);
+        let logged = PendingOp::Logged { reply_to, on_commit: OnCommit::Applied, since_ms: self.wall_ms };
+        let ticket = self.tickets.insert(logged);
+        let taken = store.acceptor.begin_own_round(&store, key, ballot, ticket);
+        taken.map_err(|refused| self.on_log_refused(shard, ticket, refused)).is_ok()
+    }
+
+    /// Promises the ballot of a peer's fast round and stores its row, in one step. Returns false if the key is not free
+    /// for that. Otherwise a reply follows when the row is durable.
+    pub(crate) fn accept_over(
+        &mut self,
+        shard: u16,
+        row: Row<'_>,
+        over: Version,
+        reply_to: ReplyTo,
+    ) -> Result<bool, Failure> {
+        let Some(store) = self.store_for_fast_round(shard, row.key, over, row.entry.version) else {
+            return Ok(false);
+        };
+        self.apply(shard, &[row], PromiseCheck::Enforce, reply_to)?;
+        store.acceptor.promise_with_row(row.key, row.entry.version);
+        // A read would meet the promise, and make the key's proposer begin a needless round.
+        store.hold_reads(row.key);
+        Ok(true)
+    }
+
+    fn store_for_fast_round(&self, shard: u16, key: &[u8], over: Version, ballot: Version) -> Option<Rc<Store>> {
+        let store = self.local(shard).filter(|store| !store.is_wiped())?;
+        // Requests that have waited for an intent go first.
+        let has_waiters = self.intent_waiters.contains_key(&KeyHash::of(key).fingerprint());
+        (!has_waiters && store.acceptor.allows_fast_round(store, key, over, ballot)).then(|| Rc::clone(store))
     }
 }

@@ -14,6 +14,8 @@ pub(super) struct Gather {
     parts_left: usize,
     /// The combined reply of the parts that have replied.
     combined: Reply,
+    /// The commit of a transaction, which is stored if all parts succeed.
+    commit: Option<Box<OwnedRow>>,
 }
 
 impl Shards {
@@ -70,7 +72,13 @@ impl Shards {
             for row in rows {
                 self.observe(row.entry.version);
             }
-            return self.append_to_log(shard, rows, reply_to, on_commit);
+            self.append_to_log(shard, rows, reply_to, on_commit)?;
+            if let [row] = rows
+                && row.entry.version.is_reserved()
+            {
+                self.on_fast_apply(shard, row, matches!(reply_to, ReplyTo::Coordinator(_)));
+            }
+            return Ok(());
         }
         let core = self.remote_owner(shard).map_err(|failure| match failure {
             // Nothing was written, so the coordinator must store a hint.
@@ -85,7 +93,20 @@ impl Shards {
     /// Returns an address that collects the given number of replies, combines them and passes the result on. The last
     /// argument is the initial value of the result.
     pub(super) fn gather(&mut self, reply_to: ReplyTo, parts_left: usize, combined: Reply) -> ReplyTo {
-        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(Gather { reply_to, parts_left, combined })))
+        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(Gather { reply_to, parts_left, combined, commit: None })))
+    }
+
+    /// Like [`Shards::gather`], for the checks that precede a commit. The commit becomes one more part under the same
+    /// ticket, so that a barrier which waits for the checks also waits for it.
+    pub(super) fn gather_before_commit(
+        &mut self,
+        reply_to: ReplyTo,
+        checks: usize,
+        commit: Option<OwnedRow>,
+    ) -> ReplyTo {
+        let combined = Reply::Applied(Ok(()));
+        let gather = Gather { reply_to, parts_left: checks, combined, commit: commit.map(Box::new) };
+        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(gather)))
     }
 
     /// Handles the reply to one part of a request to several shards. After the last part, returns the combined reply.
@@ -94,9 +115,10 @@ impl Shards {
             return None;
         };
         match (&mut gather.combined, reply) {
-            (Reply::Applied(combined), Reply::Applied(part @ (Ok(()) | Err(Failure::Preempted(_))))) => {
-                *combined = combined.and(part)
-            }
+            (
+                Reply::Applied(combined),
+                Reply::Applied(part @ (Ok(()) | Err(Failure::Preempted(_) | Failure::Contended))),
+            ) => *combined = combined.and(part),
             // The other parts may have been written.
             (Reply::Applied(combined), _) => *combined = Err(Failure::Unknown),
             (Reply::VersionBound(Ok(combined)), Reply::VersionBound(Ok(VersionBound { version, bootstrapping }))) => {
@@ -109,6 +131,15 @@ impl Shards {
             _ => debug_assert!(false, "these replies cannot be combined"),
         }
         gather.parts_left -= 1;
+        if gather.parts_left == 0
+            && matches!(gather.combined, Reply::Applied(Ok(())))
+            && let Some(commit) = gather.commit.take()
+        {
+            gather.parts_left = 1;
+            let shard = self.partitioner().hash(&commit.key).shard(self.owners.shards());
+            let queued = self.apply(shard, &[commit.as_row()], PromiseCheck::Enforce, ReplyTo::Gather(ticket));
+            return queued.err().and_then(|_| self.on_gather_reply(ticket, Reply::Applied(Err(Failure::Contended))));
+        }
         match (gather.parts_left == 0).then(|| self.tickets.remove(ticket))?? {
             PendingOp::Gather(Gather { reply_to, combined, .. }) => Some((reply_to, combined)),
             _ => None,

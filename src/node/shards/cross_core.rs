@@ -164,6 +164,9 @@ impl Shards {
                     self.mailbox.push((reply_to, Reply::Got(Err(failure))));
                 }
             }
+            LocalRequest::CheckVersion { key, version } => {
+                self.mailbox.push((reply_to, Reply::Applied(self.check_version(&key, version))));
+            }
             LocalRequest::Apply { shard, rows, promise_check } => {
                 let rows: Vec<Row<'_>> = rows.iter().map(OwnedRow::as_row).collect();
                 if let Err(failure) = self.apply(shard, &rows, promise_check, reply_to) {
@@ -195,6 +198,10 @@ impl Shards {
         let Some(store) = self.local(shard) else {
             return Some(Err(self.not_open_failure(shard)));
         };
+        if store.holds_reads_of(hash.whole_key()) && !matches!(promise_check, PromiseCheck::OwnBallot(_)) {
+            self.read_later(Rc::clone(store), 0, key.into(), hash, promise_check, reply_to);
+            return None;
+        }
         match store.get(key, hash.whole_key(), |entry| entry.map(|entry| entry.to_owned())) {
             Ok(Lookup::Answer(entry)) => {
                 let version = entry.as_ref().map(|entry| entry.version);

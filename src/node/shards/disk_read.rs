@@ -40,9 +40,9 @@ impl Drop for ReadMemory {
 }
 
 impl Shards {
-    /// Continues, in a task, a read that needs the disk or memory for a large value. `bytes` is the length of what is
-    /// missing. If that is a block which refers to a longer blob, the memory for the blob is reserved before it is
-    /// read.
+    /// Continues, in a task, a read that needs the disk, a sync, or memory for a large value. `bytes` is the length of
+    /// what is missing. If that is a block which refers to a longer blob, the memory for the blob is reserved before it
+    /// is read.
     pub(crate) fn read_later(
         &self,
         store: Rc<Store>,
@@ -59,6 +59,7 @@ impl Shards {
         let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
             let _held = generation;
+            store.catch_up(hash.whole_key()).await;
             let mut loaded = Loaded::default();
             // The reference to a blob has its checksum, so a digest needs only blocks.
             let mut skips_blob = matches!(reply_to, ReplyTo::PeerDigest(_));

@@ -26,6 +26,7 @@ mod pages;
 mod prefetch;
 mod records;
 mod subscribers;
+mod validation;
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -92,6 +93,9 @@ pub(crate) struct Shards {
     pub logger: Logger,
     /// The requests that tasks have made with [`ReplyTo::Task`].
     pub task_requests: Requests<Reply>,
+    /// The recipient of the news that a fast transaction applies its value, by the fingerprint of each key whose
+    /// requests wait for an intent on this core.
+    pub intent_waiters: Map<u64, ReplyTo>,
     /// Replies of this core's own tasks.
     mailbox: Rc<Mailbox<(ReplyTo, Reply)>>,
     /// The operations that wait for a log or another core.
@@ -191,6 +195,7 @@ impl Shards {
             memory,
             logger,
             task_requests: Requests::new(),
+            intent_waiters: Map::default(),
             mailbox: Rc::default(),
             tickets: Slab::new(),
             last_versioned_write: vec![None; owners.shards_of(rt.core()).len()],

@@ -119,6 +119,12 @@ impl Shards {
         reading.update(|count| count + 1);
         self.rt.start(async move {
             let _held = request.generation;
+            // A client may have the answer to a row that waits for its sync. A majority scan finds it by its promise
+            // or its intent.
+            let range = &request.range;
+            if !(range.marks_promises || range.is_background || matches!(reply_to, ReplyTo::Peer(_))) {
+                reader.store.catch_up_for_scan().await;
+            }
             let reply = Reply::Page(match request.join_until {
                 Some(until) => Box::pin(reader.read_joined(request.range, request.rows_max, until)).await,
                 None => reader.read(&request.range, request.rows_max, reader.page_bytes).await,

@@ -79,6 +79,11 @@ impl Failure {
             Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Unanswered(_) | Failure::Lost
         )
     }
+
+    /// Whether some replica may have the row of a Paxos proposal that failed in this way.
+    pub(crate) fn may_be_stored(self) -> bool {
+        self.may_have_applied() || matches!(self, Failure::Preempted(_))
+    }
 }
 
 impl From<WriteRejected> for Failure {

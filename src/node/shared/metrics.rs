@@ -115,14 +115,20 @@ metrics! {
     "kvstore_transaction_records": "Records of running and recent transactions that this node stores." {
         TransactionRecords = 69, "transaction_records";
     }
-    "kvstore_fast_paths_total": "Writes to a majority, and commits of transactions, that were tried in one round trip." {
+    "kvstore_fast_paths_total": "Writes to a majority, Paxos rounds, commits and transactions tried in fewer round trips." {
         FastWrites = 124, "fast_writes", kind = "write";
         FastCommits = 125, "fast_commits", kind = "commit";
+        FastRounds = 129, "fast_rounds", kind = "round";
+        FastTransactions = 130, "fast_transactions", kind = "transaction";
     }
     "kvstore_fast_path_fallbacks_total": "Those that had to begin again, by their next step." {
         FastWritesRenumbered = 126, "fast_writes_with_new_version", step = "new_version";
         FastWritesQueried = 127, "fast_writes_with_query", step = "version_query";
         FastCommitsPrepared = 128, "fast_commits_with_prepare", step = "prepare";
+        FastRoundsDeclined = 131, "fast_rounds_declined", step = "proposer";
+        FastRoundsInDoubt = 132, "fast_rounds_in_doubt", step = "settle";
+        FastTransactionsValidated = 133, "fast_transactions_with_validation", step = "validate";
+        FastAppliesPrepared = 134, "fast_transactions_with_apply_round", step = "apply";
     }
     "kvstore_hedged_requests_total":
     "Reads and writes that also asked a further replica, because a reply was late." {

@@ -386,7 +386,8 @@ impl SimCluster {
             credentials: None,
             settings: SettingsReport::default(),
             prefix_rules: self.node(node).rules.clone(),
-            tunables: Tunables::default(),
+            // Without this pause, fast rounds go on colliding on the few keys of the clients.
+            tunables: Tunables { busy_key_time: Duration::from_secs(self.plan.seed % 2), ..Tunables::default() },
             access_policy: AccessPolicy::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
         }

@@ -26,6 +26,8 @@ enum Fault {
     Delay,
     /// Its messages are delayed in the same way, and its clock is 100 ms ahead of that of the node before.
     DelayAndSkew,
+    /// Its messages are delayed in the same way, and now and then it loses some of its connections.
+    DelayAndReset,
     /// It loses its connections to its peers, and is paused until they have finished its transactions.
     Pause,
     /// It loses power.
@@ -38,13 +40,16 @@ impl Fault {
         cluster.step(&format!("{self:?} node {node}"));
         let peers = cluster.node_ids().filter(|other| *other != node);
         match self {
-            Fault::Delay | Fault::DelayAndSkew => {
+            Fault::Delay | Fault::DelayAndSkew | Fault::DelayAndReset => {
                 if self == Fault::DelayAndSkew {
                     cluster.world.set_skew_ms(node, 100 * i64::from(node - 1));
                 }
                 for peer in peers {
                     let delay = Duration::from_millis([0, 0, 20][rng.usize(..3)]);
                     cluster.world.delay_link(node, peer, delay);
+                    if self == Fault::DelayAndReset && rng.u8(..16) == 0 {
+                        cluster.world.sever(node, peer);
+                    }
                 }
                 Duration::ZERO
             }
@@ -68,8 +73,9 @@ impl Fault {
 /// Returns a source of operations that repeats a script, whose requests are separated by `;`.
 ///
 /// `a` reads the first key, `+a` increments it and `=a` puts a value. A request with an increment is a transaction,
-/// and may have several items. In a transaction, `^a` puts a value if the key has none, and `~a` deletes it. `?` is a
-/// random request. A script that begins with `crowd: ` is that of a client in the crowd.
+/// and may have several items. In a transaction, `^a` puts a value if the key has none, and `~a` deletes it. `%a` is an
+/// increment outside a transaction, and `?` a random request. A script that begins with `crowd: ` is that of a
+/// client in the crowd.
 fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
     let mut requests = script.trim_start_matches("crowd: ").split("; ").cycle();
     move |workload, keys, unique| {
@@ -78,7 +84,7 @@ fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) ->
         let item = |word: &str| {
             let (action, name) = match *word.as_bytes() {
                 [name] => (Action::Read, name),
-                [b'+', name] => (Action::Increment { by, min: None }, name),
+                [b'+' | b'%', name] => (Action::Increment { by, min: None }, name),
                 [b'=', name] => (Action::Put(by << 20), name),
                 [b'~', name] => (Action::Delete, name),
                 [b'^', name] => {
@@ -126,7 +132,7 @@ fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Vi
         timeout: FINISH_WAIT,
         think_ms_max: match fault {
             Fault::Pause => 2 * PAUSE_PERIOD_MS,
-            Fault::Delay | Fault::DelayAndSkew | Fault::Crash => 1,
+            Fault::Delay | Fault::DelayAndSkew | Fault::DelayAndReset | Fault::Crash => 1,
         },
         ..plan.clone()
     });
@@ -164,7 +170,7 @@ fn run_phases(
         let now = cluster.world.now();
         // Pauses and crashes come at a random step of working clients.
         let is_due = match fault {
-            Fault::Delay | Fault::DelayAndSkew => true,
+            Fault::Delay | Fault::DelayAndSkew | Fault::DelayAndReset => true,
             Fault::Pause => {
                 (pause_ms..pause_ms + 80).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0
             }

@@ -3,6 +3,7 @@
 use std::cell::{RefCell, RefMut};
 
 use super::promises::Promises;
+use crate::base::bugs::{self, Bug};
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
@@ -43,6 +44,56 @@ impl Acceptor {
         store.write(&[Row { key, entry }], ticket)?;
         self.promises().record(key, entry.version);
         Ok(())
+    }
+
+    /// True if a fast round may replace the row with the version `over` under `ballot`. The key has nothing above that
+    /// row then, not even in the queue of the log. In any doubt, the result is false.
+    pub(crate) fn allows_fast_round(&self, store: &Store, key: &[u8], over: Version, ballot: Version) -> bool {
+        let newest = store.version_with_queued_rows(key).filter(|newest| *newest <= over && over < ballot);
+        newest.is_some_and(|newest| self.promises.borrow().allows_fast_round(key, newest, ballot))
+    }
+
+    /// Promises the ballot of a row that has just been queued. That row makes the promise durable.
+    pub(crate) fn promise_with_row(&self, key: &[u8], ballot: Version) {
+        if !bugs::is_active(Bug::PeerMakesNoPromise) {
+            self.promises().record(key, ballot);
+        }
+    }
+
+    /// Like [`Acceptor::promise`], for a fast round of this node. Other ballots are refused until that round has ended.
+    pub(crate) fn begin_own_round(
+        &self,
+        store: &Store,
+        key: &[u8],
+        ballot: Version,
+        ticket: u64,
+    ) -> Result<(), WriteRejected> {
+        // The promise of an earlier round is replaced, and could not be restored by a withdrawal.
+        if self.promises().is_open(key) {
+            return Err(WriteRejected::Busy);
+        }
+        self.promise(store, key, ballot, ticket)?;
+        self.promises().begin_own_round(key, ballot, store.rt.now());
+        Ok(())
+    }
+
+    /// Returns the ballot of the own fast round for whose sake an ordinary prepare is refused, if there is one.
+    pub(crate) fn refusing_round(&self, store: &Store, key: &[u8], is_own_prepare: bool) -> Option<Version> {
+        self.promises().refusing_round(key, is_own_prepare, store.rt.now())
+    }
+
+    /// Lets this node's ordinary rounds settle its fast round. Those of other members are still refused.
+    pub(crate) fn doubt_own_round(&self, key: &[u8], ballot: Version) {
+        self.promises().doubt_own_round(key, ballot);
+    }
+
+    pub(crate) fn end_own_round(&self, key: &[u8], ballot: Version) {
+        self.promises().end_own_round(key, ballot);
+    }
+
+    /// Ends an own round whose row no replica has or will get, and drops its promise, which protects nothing.
+    pub(crate) fn withdraw_own_round(&self, key: &[u8], ballot: Version) {
+        self.promises().withdraw_own_round(key, ballot);
     }
 
     /// Returns the highest ballot that may have been promised above any of these rows, which are being written now.

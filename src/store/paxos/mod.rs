@@ -2,3 +2,4 @@
 
 pub(super) mod acceptor;
 pub(super) mod promises;
+pub(super) mod queued_rows;

@@ -11,14 +11,19 @@
 //! Open promises are durable: they are in the WAL and, after a flush, in the manifest. Fulfilled promises are
 //! remembered only to make the reply exact. Without them, every write below the floor is reported as preempted, which
 //! is safe and costs its writer a read.
+//!
+//! The promises also tell which rounds are under way, so that fast rounds keep out of their way. Safety does not need
+//! that, but two rounds at once can hide each other's outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::time::Duration;
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::tunables::Tunables;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
 
@@ -26,6 +31,9 @@ use crate::store::format::edit::OpenPromises;
 const ABANDONED_MAX: usize = 64;
 /// The number of ballot fences that the keys of a shard share. The fence of another key can cost a round one retry.
 const FENCES: usize = 32;
+/// The longest time for which a fast round of this node keeps other rounds out. It suffices to give up on a silent peer
+/// and to settle the outcome.
+const OWN_ROUND_TIME_MAX: Duration = Duration::from_millis(900);
 
 /// The acceptor state of all keys of a shard.
 #[derive(Debug, Default)]
@@ -35,6 +43,10 @@ pub(crate) struct Promises {
     /// The highest ballot promised for each key hash, for promises that have been fulfilled. There are two generations:
     /// since the last sweep, and before it.
     fulfilled: [Map<u64, Version>; 2],
+    /// The hashes of the keys whose promise was fulfilled by another row than that of its round, which may therefore
+    /// still be under way. They have the same generations.
+    overtaken: [BTreeSet<u64>; 2],
+    own_rounds: BTreeMap<Box<[u8]>, OwnRound>,
     /// An upper bound on the ballots of all forgotten promises.
     floor: Version,
     /// An upper bound on the ballots of all promises.
@@ -62,6 +74,15 @@ struct OpenPromise {
     is_old: bool,
 }
 
+/// A fast round that this node has begun.
+#[derive(Debug)]
+struct OwnRound {
+    ballot: Version,
+    until: Instant,
+    /// True once ordinary rounds of this node are to settle its outcome.
+    is_in_doubt: bool,
+}
+
 fn key_token(key: &[u8]) -> u64 {
     KeyHash::of(key).fingerprint()
 }
@@ -81,6 +102,7 @@ impl Promises {
         self.highest = self.highest.max(newest);
         self.floor = self.highest;
         self.fulfilled = Default::default();
+        self.overtaken = Default::default();
         for open in self.open.values_mut() {
             open.max_promised = self.floor;
         }
@@ -105,6 +127,52 @@ impl Promises {
             self.open.insert(key.into(), OpenPromise { ballot, max_promised, is_old });
             self.highest = self.highest.max(ballot);
             debug_assert!(max_promised <= self.highest, "`highest` bounds all promises");
+        }
+    }
+
+    /// True if a fast round may take `ballot` for a key whose newest row, even if it is only queued, has the version
+    /// `newest`. No ballot as high has been promised then, and no other round seems to be under way.
+    pub(super) fn allows_fast_round(&self, key: &[u8], newest: Version, ballot: Version) -> bool {
+        let is_in_round = self.open.get(key).is_some_and(|open| open.ballot != newest)
+            || self.overtaken.iter().any(|keys| keys.contains(&key_token(key)))
+            || self.own_rounds.contains_key(key);
+        self.max_promised(key) < ballot
+            && self.fence_above(key, ballot).is_none()
+            && self.has_capacity_for(key)
+            && !is_in_round
+    }
+
+    pub(super) fn begin_own_round(&mut self, key: &[u8], ballot: Version, now: Instant) {
+        self.own_rounds.insert(key.into(), OwnRound { ballot, until: now + OWN_ROUND_TIME_MAX, is_in_doubt: false });
+    }
+
+    /// Returns the ballot of the own fast round for whose sake an ordinary prepare is refused, if there is one.
+    pub(super) fn refusing_round(&mut self, key: &[u8], is_own_prepare: bool, now: Instant) -> Option<Version> {
+        let round = self.own_rounds.get(key)?;
+        if now >= round.until {
+            // The prepare may rely on the round's promise in place of its own, so that can no longer be withdrawn.
+            self.own_rounds.remove(key);
+            return None;
+        }
+        (!(is_own_prepare && round.is_in_doubt)).then_some(round.ballot)
+    }
+
+    pub(super) fn doubt_own_round(&mut self, key: &[u8], ballot: Version) {
+        if let Some(round) = self.own_rounds.get_mut(key).filter(|round| round.ballot == ballot) {
+            round.is_in_doubt = true;
+        }
+    }
+
+    /// Returns false if the key has no own round with this ballot.
+    pub(super) fn end_own_round(&mut self, key: &[u8], ballot: Version) -> bool {
+        self.own_rounds.get(key).is_some_and(|round| round.ballot == ballot) && self.own_rounds.remove(key).is_some()
+    }
+
+    /// Ends an own round, and drops its promise. No row may have its ballot, now or later. The key had no other open
+    /// promise before, and all prepares since have been refused, so its earlier bound holds again.
+    pub(super) fn withdraw_own_round(&mut self, key: &[u8], ballot: Version) {
+        if self.end_own_round(key, ballot) && self.open.get(key).is_some_and(|open| open.ballot == ballot) {
+            self.open.remove(key);
         }
     }
 
@@ -159,6 +227,9 @@ impl Promises {
         if let Some(open) = self.open.get(key).filter(|open| open.ballot <= version) {
             let max_promised = self.fulfilled[0].entry(key_token(key)).or_default();
             *max_promised = open.max_promised.max(*max_promised);
+            if open.ballot != version {
+                self.overtaken[0].insert(key_token(key));
+            }
             self.open.remove(key);
             for (_, fulfilled) in &mut self.readers {
                 fulfilled.push(key.into());
@@ -171,6 +242,8 @@ impl Promises {
 
     /// Forgets the older generation of fulfilled promises, raises the floor to cover it, and starts a new generation.
     fn forget(&mut self) {
+        self.overtaken.swap(0, 1);
+        self.overtaken[0].clear();
         self.fulfilled.swap(0, 1);
         let ballots = std::mem::take(&mut self.fulfilled[0]).into_values();
         self.floor = ballots.fold(self.floor, Version::max);
@@ -202,6 +275,10 @@ impl Promises {
     pub(crate) fn end_read(&mut self, reader: PageReader) -> Vec<Box<[u8]>> {
         let at = self.readers.iter().position(|(other, _)| *other == reader);
         self.readers.swap_remove(at.expect("a read ends once")).1
+    }
+
+    pub(super) fn is_open(&self, key: &[u8]) -> bool {
+        self.open.contains_key(key)
     }
 
     pub(crate) fn has_open(&self) -> bool {

@@ -89,7 +89,6 @@ impl Store {
             torn_tail: replayed.torn_tail,
             max_version: unapplied_wal.iter().map(|wal| wal.max_version).fold(state.max_version(), Version::max),
         };
-        let row_format = found.contents.row_format();
         let wal = Wal::new(rt, wal_dir, owner, options.wal_policy(), &replayed.resume, shared.log(), &reserve);
         let store = Rc::new(Store {
             rt: rt.clone(),
@@ -97,11 +96,12 @@ impl Store {
             scheduler: Scheduler::default(),
             wal,
             history,
-            row_format: Cell::new(row_format),
+            row_format: Cell::new(found.contents.row_format()),
+            acceptor: recovered_acceptor(promises, found.contents.row_format(), opened.max_version),
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
             partial_record: Cell::default(),
-            acceptor: recovered_acceptor(promises, row_format, opened.max_version),
+            queued_rows: RefCell::default(),
             feed: ChangeFeed::default(),
             dir,
             shared: Rc::clone(shared),

@@ -10,8 +10,10 @@
 //! 16 AcceptIfNewest  entry, key                           93 Confirmed and then Written,
 //!                                                         or 94 Declined  flags u8, [version]
 //! 17 Cas  held_ms u32 (not 0), the kind and the body of a Cas that has not been held
+//! 2d AcceptOver    flags u8, over version, entry, key     Written, or Declined
+//! 2e AcceptIfUnchanged  entry, key, count varint, (version, key)*     as for Accept, or Declined, or Refused
 //!
-//! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    Declined: 1 BOUND
+//! flags     = Read: 1 DIGEST    Prepare, AcceptOver: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    Declined: 1 BOUND
 //! ```
 //!
 //! [`super::cas`] encodes `Cas` and `CasResult`.
@@ -19,7 +21,7 @@
 use super::{Message, cas};
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::condition::proposal::{Proposal, Verdict};
-use crate::base::limits::MESSAGE_ROWS_MAX;
+use crate::base::limits::{MESSAGE_ROWS_MAX, TRANSACTION_ITEMS_MAX};
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_row, put_rows, read_flags, read_key, read_row, read_rows, read_version};
@@ -37,6 +39,12 @@ pub(crate) enum PaxosMessage<'a> {
     /// A version query and an `Accept` in one. If the key has no row and no promise at or above the row's version, the
     /// replica replies `Confirmed` at once, and goes on as for `Accept`. Otherwise the reply is `Declined`.
     AcceptIfNewest { row: Row<'a> },
+    /// A `Prepare` and an `Accept` in one, under the row's version. The replica declines if the key has a row above
+    /// `over`, or another round. `only_adds_data` is as for `Prepare`.
+    AcceptOver { row: Row<'a>, over: Version, only_adds_data: bool },
+    /// The validation of a transaction, and the `Accept` of its commit. If one of the keys has a row above its version,
+    /// the replica declines, or refuses with `Contended`.
+    AcceptIfUnchanged { row: Row<'a>, versions: Vec<(&'a [u8], Version)> },
     /// A read that respects promises. It is like a plain read, but the reply is `Preempted` if a ballot above the
     /// replica's row is promised.
     Read { key: &'a [u8], digest_only: bool },
@@ -55,8 +63,8 @@ pub(crate) enum PaxosMessage<'a> {
     Preempted { by: Version },
     /// The first of two replies to `AcceptIfNewest`: the row is the newest, and is on its way to the disk.
     Confirmed,
-    /// The reply to `AcceptIfNewest` if nothing is stored. `bound` is a version that the key does not exceed, or `None`
-    /// if the replica cannot tell.
+    /// The reply to an accept whose precondition does not hold, so that nothing is stored. For `AcceptIfNewest`,
+    /// `bound` is a version that the key does not exceed, if the replica can tell.
     Declined { bound: Option<Version> },
     /// The reply to `Cas`.
     CasResult(Verdict),
@@ -69,6 +77,8 @@ const PREPARE: u8 = 0x13;
 const FENCED_READ: u8 = 0x15;
 const ACCEPT_IF_NEWEST: u8 = 0x16;
 const HELD_CAS: u8 = 0x17;
+const ACCEPT_OVER: u8 = 0x2d;
+const ACCEPT_IF_UNCHANGED: u8 = 0x2e;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
 const CONFIRMED: u8 = 0x93;
@@ -80,6 +90,8 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::VersionQuery { .. } => VERSION_QUERY,
             PaxosMessage::Accept { .. } => ACCEPT,
             PaxosMessage::AcceptIfNewest { .. } => ACCEPT_IF_NEWEST,
+            PaxosMessage::AcceptOver { .. } => ACCEPT_OVER,
+            PaxosMessage::AcceptIfUnchanged { .. } => ACCEPT_IF_UNCHANGED,
             PaxosMessage::Read { .. } => READ,
             PaxosMessage::FencedRead { .. } => FENCED_READ,
             PaxosMessage::Prepare { .. } => PREPARE,
@@ -103,6 +115,19 @@ impl<'a> PaxosMessage<'a> {
             }
             PaxosMessage::Accept { rows } => put_rows(out, rows),
             PaxosMessage::AcceptIfNewest { row } => put_row(out, row),
+            PaxosMessage::AcceptOver { row, over, only_adds_data } => {
+                out.push(u8::from(*only_adds_data));
+                put_version(out, *over);
+                put_row(out, row);
+            }
+            PaxosMessage::AcceptIfUnchanged { row, versions } => {
+                put_row(out, row);
+                put_varint(out, versions.len() as u64);
+                for (key, version) in versions {
+                    put_version(out, *version);
+                    put_prefixed(out, key);
+                }
+            }
             PaxosMessage::Read { key, digest_only } => {
                 out.push(u8::from(*digest_only));
                 put_prefixed(out, key);
@@ -158,6 +183,8 @@ impl<'a> PaxosMessage<'a> {
                 let row = read_row(cursor)?;
                 Message::Paxos(Self::AcceptIfNewest { row }).ending_at(cursor)
             }
+            ACCEPT_OVER => read_accept_over(cursor),
+            ACCEPT_IF_UNCHANGED => read_accept_if_unchanged(cursor),
             READ => {
                 let digest_only = flag(cursor)?;
                 let key = read_key(cursor)?;
@@ -204,6 +231,27 @@ fn read_cas<'a>(kind: u8, held_ms: u32, cursor: &mut Cursor<'a>) -> Result<Messa
     let proposal = cas::read_proposal(kind, cursor)?;
     let key = read_key(cursor)?;
     Message::Paxos(PaxosMessage::Cas { key, proposal, held_ms }).ending_at(cursor)
+}
+
+fn read_accept_over<'a>(cursor: &mut Cursor<'a>) -> Result<Message<'a>, Malformed> {
+    let only_adds_data = read_flags(cursor, 1)? != 0;
+    let over = read_version(cursor)?;
+    let row = read_row(cursor)?;
+    Message::Paxos(PaxosMessage::AcceptOver { row, over, only_adds_data }).ending_at(cursor)
+}
+
+fn read_accept_if_unchanged<'a>(cursor: &mut Cursor<'a>) -> Result<Message<'a>, Malformed> {
+    let row = read_row(cursor)?;
+    let count = cursor.varint()?;
+    if count > TRANSACTION_ITEMS_MAX as u64 {
+        return Err(Malformed);
+    }
+    let mut versions = Vec::new();
+    for _ in 0..count {
+        let version = read_version(cursor)?;
+        versions.push((read_key(cursor)?, version));
+    }
+    Message::Paxos(PaxosMessage::AcceptIfUnchanged { row, versions }).ending_at(cursor)
 }
 
 fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<&'a [u8]>, Malformed> {

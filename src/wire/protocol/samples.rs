@@ -264,6 +264,8 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
         }),
         Message::Paxos(PaxosMessage::FencedRead { key: b"k", fence: version(5) }),
         Message::Paxos(PaxosMessage::AcceptIfNewest { row: rows()[0] }),
+        Message::Paxos(PaxosMessage::AcceptOver { row: rows()[0], over: version(4), only_adds_data: true }),
+        Message::Paxos(PaxosMessage::AcceptIfUnchanged { row: rows()[0], versions: vec![(b"k", version(4))] }),
         Message::Paxos(PaxosMessage::Confirmed),
         Message::Paxos(PaxosMessage::Declined { bound: Some(version(5)) }),
         Message::FullShards(vec![3, 258]),

@@ -81,12 +81,22 @@ fn the_messages_for_full_disks_have_stable_bytes() {
 }
 
 #[test]
-fn the_messages_of_a_fast_write_have_stable_bytes() {
+fn the_messages_of_the_fast_paths_have_stable_bytes() {
     let version = Version { hlc: 5, origin: 7 };
     let version_bytes = [&5u64.to_le_bytes()[..], &[7, 0, 0, 0]].concat();
     let row = Row { key: b"k", entry: Entry { version, state: State::text("xy") } };
     for (message, kind, body) in [
         (PaxosMessage::AcceptIfNewest { row }, 0x16, [&[2][..], &version_bytes, b"\x02xy\x01k"].concat()),
+        (
+            PaxosMessage::AcceptOver { row, over: Version::ZERO, only_adds_data: true },
+            0x2d,
+            [&[1][..], &[0; 12], &[2], &version_bytes, b"\x02xy\x01k"].concat(),
+        ),
+        (
+            PaxosMessage::AcceptIfUnchanged { row, versions: vec![(b"a", version)] },
+            0x2e,
+            [&[2][..], &version_bytes, b"\x02xy\x01k\x01", &version_bytes, b"\x01a"].concat(),
+        ),
         (PaxosMessage::Confirmed, 0x93, Vec::new()),
         (PaxosMessage::Declined { bound: None }, 0x94, vec![0]),
         (PaxosMessage::Declined { bound: Some(version) }, 0x94, [&[1][..], &version_bytes].concat()),

@@ -7,7 +7,7 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::cas::route::{Route, Situation, route};
-use crate::cluster::latency::proposer::{Candidate, ReplicaOrder};
+use crate::cluster::latency::proposer::{Candidate, ReplicaOrder, presumed_successor};
 use crate::cluster::standing::Standing;
 use crate::node::core::Core;
 use crate::node::messages::address::CoordinatorTag;
@@ -69,7 +69,13 @@ impl Cas {
         for (slot, node) in replicas.iter_mut().zip(nodes) {
             *slot = candidate(*node);
         }
-        let replicas = &replicas[..nodes.len()];
+        let replicas = &mut replicas[..nodes.len()];
+        if sender.is_none()
+            && successor.is_none()
+            && let Some(at) = presumed_successor(replicas, me)
+        {
+            replicas[at].is_successor = !self.successors.was_refused(order, now);
+        }
         let has_round = self.by_key.contains_key(&cas.key);
         let absence = peers.detector.own_absence(now).filter(|at| !self.has_taken_back(&cas.key, *at));
         let since_absence = absence.map(|at| now.since(at));
@@ -106,12 +112,16 @@ impl Cas {
             PeerResponse::Lost => false,
             _ => true,
         };
-        if has_served { self.successors.confirm(order, node, now) } else { self.successors.remove(order, node) }
+        if has_served {
+            self.successors.confirm(order, node, now)
+        } else {
+            self.successors.on_refused(order, node, now)
+        }
     }
 }
 
 /// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
-/// read of the key, which only such a replica serves.
+/// read of the key, which only such a replica serves, or one that relays it to an earlier replica.
 fn search_successor(core: &mut Core, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();

@@ -11,10 +11,14 @@
 //! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only
 //! after a definite refusal, because it could otherwise be applied twice.
 //!
+//! A client's write of a free key is first tried in a fast round on this node, and is forwarded only if no replica has
+//! got its row.
+//!
 //! A forwarded read or step of a transaction stops waiting for a proposer that has become suspect. A client's write
 //! waits on, because its outcome would be unknown.
 
 use super::choice::{NextHop, RemoteProposer, send_cas};
+use super::free_key::KeyState;
 use super::rounds::Step;
 use super::{Cas, failure_reply};
 
@@ -38,6 +42,8 @@ pub(super) struct RoutedCas {
     from: usize,
     /// When it was first forwarded.
     forwarded_at: Option<Instant>,
+    /// False once a round has handed it back. It would otherwise be declined again and again.
+    may_be_fast: bool,
 }
 
 /// A compare-and-set request that was forwarded to another member.
@@ -49,7 +55,11 @@ pub(super) struct ForwardedCas {
 
 impl RoutedCas {
     pub(super) fn new(reply_to: ReplyTo, cas: CasRequest) -> RoutedCas {
-        RoutedCas { reply_to, cas, from: 0, forwarded_at: None }
+        RoutedCas { reply_to, cas, from: 0, forwarded_at: None, may_be_fast: true }
+    }
+
+    pub(super) fn handed_back(reply_to: ReplyTo, cas: CasRequest) -> RoutedCas {
+        RoutedCas { may_be_fast: false, ..RoutedCas::new(reply_to, cas) }
     }
 }
 
@@ -81,7 +91,26 @@ impl Cas {
 
     /// Sends the request to its proposer, queues it on this node, or holds it back.
     fn forward(&mut self, core: &mut Core, request: RoutedCas) -> Option<Step> {
-        match self.find_next_hop(core, &request.cas, request.from) {
+        let is_own = request.cas.forwarded_by.is_none();
+        if is_own && self.has_guest_round(&request.cas.key) {
+            // The proposer's round would collide with that one, which hands the request back when it is over.
+            return self.enqueue(core, request.reply_to, request.cas);
+        }
+        let next_hop = self.find_next_hop(core, &request.cas, request.from);
+        let is_proposer = matches!(next_hop, NextHop::Local);
+        if request.may_be_fast && (is_proposer || is_own && request.from == 0) {
+            match self.inspect_key(core, &request.cas, is_proposer) {
+                KeyState::Free(row) => {
+                    return Some(self.begin_fast_round(core, request.reply_to, request.cas, row.as_ref(), is_proposer));
+                }
+                KeyState::Syncing => {
+                    self.hold(core, request, None);
+                    return None;
+                }
+                KeyState::Unsuitable => {}
+            }
+        }
+        match next_hop {
             NextHop::Local => self.enqueue(core, request.reply_to, request.cas),
             NextHop::Remote(proposer) => self.send(core, request, proposer),
             NextHop::Refuse => self.fail(&request, Failure::Busy),

@@ -1,6 +1,7 @@
 //! Compare-and-set: forwards conditional writes to the proposer of their key, which decides them by Paxos.
 //!
 //! - `forward` takes a request to the proposer that `choice` finds, and `held` has those that wait for it.
+//! - `free_key` finds the writes that this node tries in a fast round first.
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
 //! - `reachable_records` finds the intents for which waiting is futile.
@@ -12,6 +13,7 @@
 mod any_of;
 mod choice;
 mod forward;
+mod free_key;
 mod held;
 mod preempted;
 mod reachable_records;
@@ -28,6 +30,7 @@ use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
 use self::sweep::Sweep;
+use super::fast_round::BusyKeys;
 use super::write::WriteRequest;
 use super::{Coordinator, Purpose};
 use crate::base::condition::proposal::Command;
@@ -51,6 +54,7 @@ pub(super) struct Cas {
     /// The key and the transaction of each forwarded lock whose response its attempt no longer awaits, by its ticket.
     abandoned_locks: BTreeMap<u64, (Box<[u8]>, TransactionId)>,
     pub held: HeldRequests,
+    pub busy_keys: BusyKeys,
     any_of: Slab<AnyOf>,
     preempted: Slab<PreemptedWrite>,
     /// The plain writes that are held back on a standalone node.
@@ -73,6 +77,7 @@ impl Cas {
             any_of: Slab::new(),
             preempted: Slab::new(),
             held: HeldRequests::default(),
+            busy_keys: BusyKeys::default(),
             held_writes: VecDeque::new(),
             abandoned_locks: BTreeMap::new(),
             successors: Successors::default(),
@@ -121,6 +126,7 @@ impl Coordinator {
             ReplicaRequest::Prepare { ballot, only_adds_data } => {
                 self.send_prepare(core, reply_to, &round.key, ballot, only_adds_data)
             }
+            ReplicaRequest::FastRound(fast_round) => self.start_fast_round(core, fast_round),
             ReplicaRequest::Accept { write, ballot } => {
                 let nodes = round.client_nodes(core.replicas().me());
                 let is_hung = |node: &NodeId| core.peers().is_some_and(|peers| peers.detector.is_hung(*node));

@@ -9,16 +9,19 @@ use super::forward::RoutedCas;
 use super::{Cas, failure_reply};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::{Command, TransactionStep};
+use crate::base::condition::proposal::{Command, Needed, TransactionStep};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::member::NodeId;
-use crate::base::record::{OwnedRow, Row};
+use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
 use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
 use crate::cluster::cas::queue::CasResult;
+use crate::cluster::standing::Standing;
+use crate::node::coordinator::fast_round::{DECLINED, FastRound};
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::core::Core;
 use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
@@ -37,6 +40,12 @@ pub(super) struct Round {
     began: Instant,
     /// True if the sweep has begun the round, which does so whoever the key's proposer is.
     is_of_sweep: bool,
+    /// True if this node is not the key's proposer. It tries one fast round, settles that, and hands the rest back.
+    is_guest: bool,
+    /// The ballot of the fast round, until its outcome is known.
+    fast_ballot: Option<Version>,
+    /// The last intent for whose apply the round has asked to be woken.
+    watched_intent: Option<TransactionId>,
     /// True if requests are held back until this round has ended, so that another replica can take the key over.
     is_awaited: bool,
 }
@@ -63,6 +72,14 @@ pub(super) enum ReplicaRequest {
     Read,
     Prepare { ballot: Version, only_adds_data: bool },
     Accept { write: WriteRequest, ballot: Version },
+    FastRound(FastRound),
+}
+
+impl Waiter {
+    fn of(reply_to: ReplyTo, cas: &CasRequest) -> Waiter {
+        let is_read = cas.proposal.command.is_read();
+        Waiter { reply_to, is_read, forwarded_by: cas.forwarded_by, held_for: cas.held_for }
+    }
 }
 
 impl Round {
@@ -88,6 +105,24 @@ impl Round {
         core.shards.inspect_in_memory(&self.key, self.hash, |row| self.proposer.skip_read(row, now))
     }
 
+    /// Has the blocked requests woken when the local replica gets the apply of a fast transaction, which does not pass
+    /// through their queue. If that has arrived already, they are woken at once.
+    fn watch_intent(&mut self, shards: &mut Shards) {
+        let intent = self.proposer.blocking_intent().map(|(id, _)| id);
+        if intent.is_none() || intent == self.watched_intent || !self.proposer.is_idle() {
+            return;
+        }
+        self.watched_intent = intent;
+        let reply_to = CoordinatorTicket::UnblockedCas(self.ticket).into();
+        shards.intent_waiters.insert(self.hash.whole_key().fingerprint(), reply_to);
+        let store = shards.local(self.hash.shard(shards.owners.shards()));
+        let is_queued = store.is_some_and(|store| store.holds_reads_of(self.hash.whole_key()));
+        let version = shards.inspect_in_memory(&self.key, self.hash, |row| Some(row?.version));
+        if is_queued || version.is_some_and(Version::is_reserved) {
+            shards.reply_soon(reply_to, Reply::Done);
+        }
+    }
+
     /// The nodes that have the connections of the clients whose row is proposed, or else this node.
     pub(super) fn client_nodes(&self, me: Option<NodeId>) -> impl Iterator<Item = NodeId> {
         let mut writers = self.proposer.writers().peekable();
@@ -103,15 +138,16 @@ impl Cas {
             core.shards.measure(cas.key, reply_to);
             return None;
         }
-        let timeout = core.cluster.as_ref().map(|cluster| cluster.members.config.timeout);
-        let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
-        let is_read = cas.proposal.command.is_read();
-        let waiter = Waiter { reply_to, is_read, forwarded_by: cas.forwarded_by, held_for: cas.held_for };
+        let deadline = deadline(core);
+        let waiter = Waiter::of(reply_to, &cas);
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|ticket| self.rounds.get_mut(*ticket)) {
             let ticket = round.ticket;
+            if let Some(floor) = cas.floor {
+                round.proposer.require_round_above(floor);
+            }
             return if !round.proposer.enqueue(waiter, cas.proposal, deadline) {
-                self.answer(reply_to, failure_reply(is_read, Failure::Contended))
+                self.answer(reply_to, failure_reply(waiter.is_read, Failure::Contended))
             } else if round.proposer.is_idle() {
                 let round = self.rounds.take(ticket)?;
                 self.resume(core, round, Event::Done)
@@ -119,6 +155,40 @@ impl Cas {
                 None
             };
         }
+        let round = self.new_round(core, reply_to, cas);
+        self.resume(core, round, Event::Done)
+    }
+
+    /// Proposes a request in a fast round over the `local` row. The key must have no round on this core.
+    pub(super) fn begin_fast_round(
+        &mut self,
+        core: &mut Core,
+        reply_to: ReplyTo,
+        cas: CasRequest,
+        local: Option<&OwnedEntry>,
+        is_proposer: bool,
+    ) -> Step {
+        let client_node =
+            cas.forwarded_by.filter(|node| core.peers().is_some_and(|peers| !peers.detector.is_hung(*node)));
+        let mut round = self.new_round(core, reply_to, cas);
+        let over = local.map_or(Version::ZERO, |row| row.version);
+        let ballot = reserve_ballot(core, over, 1);
+        let (proposed, only_adds_data) = round.proposer.propose_over(local, ballot, now_of(core));
+        round.fast_ballot = Some(proposed.row.version);
+        if !is_proposer {
+            round.is_guest = true;
+            round.proposer.hand_back();
+        }
+        let write =
+            write_of(core, round.address(), OwnedRow { key: round.key.clone(), entry: proposed.row }, proposed.needed);
+        // Like a fast write, it ends as unknown if the peer that may have its row falls silent at a bad moment.
+        let fast_round = FastRound { write, over, only_adds_data, standing: Standing::Responsive, client_node };
+        Step { round, request: ReplicaRequest::FastRound(fast_round) }
+    }
+
+    /// Returns the round of a key that has none, with its first request.
+    fn new_round(&mut self, core: &Core, reply_to: ReplyTo, cas: CasRequest) -> Box<Round> {
+        let waiter = Waiter::of(reply_to, &cas);
         let mut round = Box::new(Round {
             ticket: self.rounds.reserve(),
             hash: core.shards.partitioner().hash(&cas.key),
@@ -127,6 +197,9 @@ impl Cas {
             has_timer: false,
             began: core.now(),
             is_of_sweep: reply_to == CoordinatorTicket::Sweep.into(),
+            is_guest: false,
+            fast_ballot: None,
+            watched_intent: None,
             is_awaited: false,
         });
         debug_assert!(core.shards.owns(round.hash.shard(core.shards.owners.shards())), "another core has the key");
@@ -136,8 +209,11 @@ impl Cas {
         {
             round.proposer.expect_intent(id);
         }
-        round.proposer.enqueue(waiter, cas.proposal, deadline);
-        self.resume(core, round, Event::Done)
+        if let Some(floor) = cas.floor {
+            round.proposer.require_round_above(floor);
+        }
+        round.proposer.enqueue(waiter, cas.proposal, deadline(core));
+        round
     }
 
     /// Handles the result of a round's action.
@@ -169,6 +245,19 @@ impl Cas {
         None
     }
 
+    /// Evaluates the blocked requests of a round again, because their intent is being replaced.
+    pub(in crate::node::coordinator) fn unblock(&mut self, core: &mut Core, ticket: u64) -> Option<Step> {
+        let round = self.rounds.get_mut(ticket)?;
+        if !round.proposer.is_idle() {
+            // The step in progress may still find the intent, and then looks for the apply itself.
+            round.watched_intent.take();
+            return None;
+        }
+        let mut round = self.rounds.take(ticket)?;
+        round.proposer.retry_blocked();
+        self.resume(core, round, Event::Done)
+    }
+
     fn resume(&mut self, core: &mut Core, mut round: Box<Round>, event: Event<Failure>) -> Option<Step> {
         if round.has_outlasted_absence(core) {
             round.proposer.hand_back();
@@ -187,7 +276,7 @@ impl Cas {
         let hash = round.hash;
         let shard = hash.shard(core.shards.owners.shards());
         let is_standalone = core.cluster.is_none();
-        let now = Now { instant: core.now(), wall_ms: core.shards.now_ms(), epoch: core.replicas().epoch() };
+        let now = now_of(core);
         loop {
             let shards = &mut core.shards;
             event = match round.proposer.on(event, now) {
@@ -219,8 +308,7 @@ impl Cas {
                         // Plain writes go by this clock alone, so it must follow a commit version of another core.
                         shards.clock.observe(above);
                     }
-                    let ballot = shards.reserve_versions_above(above, count);
-                    Event::Reserved(if is_ahead(core, ballot) { ballot.marked_ahead() } else { ballot })
+                    Event::Reserved(reserve_ballot(core, above, count))
                 }
                 Action::Prepare { ballot, only_adds_data } => {
                     return Some(ReplicaRequest::Prepare { ballot, only_adds_data });
@@ -232,11 +320,7 @@ impl Cas {
                 }
                 Action::Accept { row, needed } => {
                     let ballot = row.version;
-                    let entry = row.as_entry();
-                    let rows = vec![OwnedRow::of(&Row { key, entry })];
-                    let needed = core.replicas().paxos_quorum(needed);
-                    let partitioner = core.shards.partitioner();
-                    let write = WriteRequest::new(partitioner, reply_to, shard, rows, needed, now.epoch);
+                    let write = write_of(core, reply_to, OwnedRow::of(&Row { key, entry: row.as_entry() }), needed);
                     return Some(ReplicaRequest::Accept { write, ballot });
                 }
             };
@@ -250,14 +334,28 @@ impl Cas {
             self.held.retry_soon(core);
         }
         while let Some((waiter, result)) = round.proposer.next_result() {
+            let is_for_proposer = round.is_guest && matches!(result, CasResult::HandedBack(_));
             self.deliver(core, &round.key, waiter, result);
+            if is_for_proposer {
+                self.held.retry_soon(core);
+            }
+            if is_for_proposer && !waiter.is_read {
+                self.busy_keys.insert(core, round.hash);
+            }
         }
         let shards = &mut core.shards;
+        if let Some(ballot) = round.fast_ballot.take_if(|_| !round.proposer.is_in_doubt())
+            && let Some(store) = shards.local(round.hash.shard(shards.owners.shards()))
+        {
+            store.acceptor.end_own_round(&round.key, ballot);
+        }
+        round.watch_intent(shards);
         if round.proposer.has_blocked() && !std::mem::replace(&mut round.has_timer, true) {
             shards.wake_after(BLOCKED_CHECK_INTERVAL, CoordinatorTicket::BlockedCas(round.ticket).into());
         }
         if round.proposer.is_idle() && !round.proposer.has_blocked() {
             self.by_key.remove(&round.key);
+            shards.intent_waiters.remove(&round.hash.whole_key().fingerprint());
             self.rounds.free(round.ticket);
         } else {
             self.rounds.put_back(round.ticket, round);
@@ -276,8 +374,8 @@ impl Cas {
             CasResult::Unknown => failure_reply(is_read, Failure::Undecided),
             CasResult::HandedBack(proposal) => {
                 // It is not routed at once, because the next round might hand it back just as quickly.
-                let cas = CasRequest { key: key.into(), proposal, forwarded_by, held_for };
-                return self.hold(core, RoutedCas::new(reply_to, cas), None);
+                let cas = CasRequest { forwarded_by, held_for, ..CasRequest::new(key.into(), proposal) };
+                return self.hold(core, RoutedCas::handed_back(reply_to, cas), None);
             }
         };
         match reply_to {
@@ -292,7 +390,12 @@ impl Cas {
     /// True if the key's round has begun after this node's last absence, and so after all later replicas have refused.
     pub(super) fn has_taken_back(&self, key: &[u8], absent_at: Instant) -> bool {
         let round = self.by_key.get(key).and_then(|ticket| self.rounds.get(*ticket));
-        round.is_some_and(|round| round.began > absent_at && !round.is_of_sweep)
+        round.is_some_and(|round| round.began > absent_at && !round.is_of_sweep && !round.is_guest)
+    }
+
+    /// True if this node has a fast round for a key whose proposer is another member.
+    pub(super) fn has_guest_round(&self, key: &[u8]) -> bool {
+        self.by_key.get(key).and_then(|ticket| self.rounds.get(*ticket)).is_some_and(|round| round.is_guest)
     }
 
     /// Has the key's round end once only requests that wait for an intent are left, and wake the held requests then.
@@ -329,6 +432,29 @@ impl Cas {
     }
 }
 
+fn now_of(core: &Core) -> Now {
+    Now { instant: core.now(), wall_ms: core.shards.now_ms(), epoch: core.replicas().epoch() }
+}
+
+/// Returns the deadline of a request that is queued now.
+fn deadline(core: &Core) -> Instant {
+    core.members().map_or(Instant(u64::MAX), |members| core.now() + members.config.timeout)
+}
+
+/// Returns the write of a proposed row to the replicas of one of this core's keys.
+fn write_of(core: &Core, reply_to: ReplyTo, row: OwnedRow, needed: Needed) -> WriteRequest {
+    let hash = core.shards.partitioner().hash(&row.key);
+    let shard = hash.shard(core.shards.owners.shards());
+    let needed = core.replicas().paxos_quorum(needed);
+    WriteRequest { client: reply_to, rows: vec![row], hash, shard, needed, epoch: core.replicas().epoch() }
+}
+
+/// Assigns `count` consecutive versions above `seen`, and returns the highest as a ballot.
+fn reserve_ballot(core: &mut Core, seen: Version, count: u64) -> Version {
+    let ballot = core.shards.reserve_versions_above(seen, count);
+    if is_ahead(core, ballot) { ballot.marked_ahead() } else { ballot }
+}
+
 /// True if the clocks of other members show that a ballot lies in the future. Reads of the past need to know that.
 fn is_ahead(core: &Core, ballot: Version) -> bool {
     let shards = &core.shards;
@@ -350,6 +476,7 @@ fn event_of(reply: Reply) -> Event<Failure> {
         Reply::Got(Ok(row)) => Event::Found(row),
         Reply::Got(Err(why)) | Reply::Written(Err(why)) | Reply::Applied(Err(why)) => match why {
             Failure::Preempted(by) => Event::Preempted(by),
+            DECLINED => Event::Declined,
             Failure::Uncertain { .. } => Event::Unconfirmed,
             _ if why.may_have_applied() => Event::Failed(why),
             _ => Event::Refused(why),

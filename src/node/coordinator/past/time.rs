@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::requests::request_clocks;
 use crate::base::bugs::{self, Bug};
-use crate::base::limits::{CLOCK_SPREAD_MS, READ_AHEAD_MS_MAX};
+use crate::base::limits::{CLOCK_SPREAD_MS, FAST_LOCKS_TIME_MAX, READ_AHEAD_MS_MAX};
+use crate::base::time::millis;
 use crate::base::version::Version;
 use crate::node::coordinator::transaction::registers::Registers;
 use crate::node::messages::outcome::PastFailure;
@@ -38,7 +39,9 @@ impl Clocks {
     }
 
     pub(super) async fn wait_for(self, registers: &Registers, at: Version) -> Result<(), Failure> {
-        let passed_ms = at.wall_ms() + CLOCK_SPREAD_MS + 1;
+        // A fast transaction places its intents after it has taken its version.
+        let locking_ms = if self.is_standalone { 0 } else { millis(FAST_LOCKS_TIME_MAX) };
+        let passed_ms = at.wall_ms() + CLOCK_SPREAD_MS + locking_ms + 1;
         if self.now_ms >= passed_ms || bugs::is_active(Bug::PastReadDoesNotWait) {
             return Ok(());
         }

@@ -2,10 +2,11 @@
 //! conflict removes its intents, and is repeated under a new id.
 //!
 //! Invariants:
-//! - A lock is sent once under an id, and an attempt commits only if the outcome of each is known. A late lock could
-//!   otherwise put back an intent that has been applied.
+//! - A lock is sent once under an id, unless no replica has stored it. An attempt commits only if the outcome of each
+//!   is known. A late lock could otherwise put back an intent that has been applied.
 //! - Once a commit may have been sent, the attempt counts as aborted only if its record says so.
 
+pub(super) mod fast;
 pub(super) mod group;
 
 use std::time::Duration;
@@ -141,6 +142,9 @@ impl<'a> Attempt<'a> {
             return Ok(vec![evaluate_at(0, item, &row, moment)?.result]);
         }
         if !is_record_late {
+            if let Some(survey) = self.survey().await? {
+                return Box::pin(self.run_fast(survey)).await;
+            }
             self.begin().await?;
         }
         let expected = self.read().await?;
@@ -165,20 +169,26 @@ impl<'a> Attempt<'a> {
         if self.registers.is_held() {
             return Err(Stop::Failed(Failure::Busy));
         }
-        if self.record.is_stale(self.began, self.registers.timeout) {
-            let read = self.registers.read_directly(&record_key(self.id.record), Command::Peek).await;
-            let row = read.map_err(|failure| self.on_begin_failed(failure))?;
-            self.record.newest = self.record.newest.max(row.map_or(Version::ZERO, |row| row.version));
-        }
+        self.refresh_record().await?;
         self.record.written_at = Some(self.began);
         let record = Record::new(self.id, RecordState::Pending, self.transaction.locks(&self.locks, &[]));
-        let only_deletes = !self.transaction.only_reads() && !self.transaction.items.iter().any(Item::adds_data);
-        let write = self.registers.begin(&record, self.record.newest, only_deletes);
+        let write = self.registers.begin(&record, self.record.newest, self.transaction.only_deletes());
         let (sizes, failures) = Sizes::measure(self.registers, &record.locks).await;
         self.record.newest = write.verdict().await.map_err(|failure| self.on_begin_failed(failure))?.version;
         self.transaction.sizes = sizes;
         self.failed_items.extend(failures.iter().map(|(at, _)| self.locks[*at]));
         failures.first().map_or(Ok(()), |(_, failure)| Err(Stop::from(*failure)))
+    }
+
+    /// Reads the record key if a finisher may have written it.
+    async fn refresh_record(&mut self) -> Result<(), Stop> {
+        if self.record.is_stale(self.began, self.registers.timeout) {
+            let read = self.registers.read_directly(&record_key(self.id.record), Command::Peek).await;
+            let row = read.map_err(|failure| self.on_begin_failed(failure))?;
+            self.record.newest = self.record.newest.max(row.map_or(Version::ZERO, |row| row.version));
+            self.record.written_at = Some(self.began);
+        }
+        Ok(())
     }
 
     fn on_begin_failed(&mut self, failure: Failure) -> Stop {
@@ -224,8 +234,8 @@ impl<'a> Attempt<'a> {
         if expiries.is_empty() { Ok(expected) } else { Err(Stop::Expiring(expiries)) }
     }
 
+    /// Locks the keys that are not locked yet, through their proposers.
     async fn lock(&mut self) -> Result<(), Stop> {
-        debug_assert!(self.to_unlock.is_empty(), "a lock is sent once under an id");
         let registers = self.registers;
         let id = self.id;
         let items = &self.transaction.items;
@@ -233,6 +243,7 @@ impl<'a> Attempt<'a> {
         let is_doubtful = &self.transaction.is_doubtful;
         // With the same order of waves, large transactions rarely deadlock.
         let mut in_order = self.locks.clone();
+        in_order.retain(|at| !self.to_unlock.contains(at));
         in_order.sort_by_key(|at| (!is_doubtful[*at], &items[*at].key));
         let start = |at: &usize| {
             let item = &items[*at];
@@ -329,7 +340,8 @@ impl<'a> Attempt<'a> {
         let mut may_have_committed = false;
         if let Some(pending) = self.record_for_fast_commit() {
             let began = registers.rt.now();
-            let mut result = registers.commit_fast(pending, &record).verdict().await.map(|verdict| verdict.version);
+            let mut result =
+                registers.commit_fast(pending, record.clone()).verdict().await.map(|verdict| verdict.version);
             if bugs::is_active(Bug::FastCommitIgnoresPromises)
                 && let Err(Failure::Preempted(by)) = result
             {
@@ -342,7 +354,7 @@ impl<'a> Attempt<'a> {
                     self.keep_intents();
                     return Ok(());
                 }
-                Err(why) => may_have_committed = why.may_have_applied() || matches!(why, Failure::Preempted(_)),
+                Err(why) => may_have_committed = why.may_be_stored(),
             }
             registers.counters.count(Metric::FastCommitsPrepared);
         }
@@ -375,19 +387,22 @@ impl<'a> Attempt<'a> {
             }
             row => row,
         };
+        self.follow_record(row, if_aborted)?;
+        self.round_time = Some(registers.rt.now().since(began));
+        Ok(())
+    }
+
+    /// Succeeds if the row that a commit or an abort has returned says that the attempt has committed.
+    fn follow_record(&mut self, row: Result<Option<OwnedEntry>, Failure>, if_aborted: Stop) -> Result<(), Stop> {
         if let Ok(Some(row)) = &row {
             self.record.newest = self.record.newest.max(row.version);
         }
-        let state = row.map(|row| Record::of(id, row.as_ref()).map(|record| record.state));
+        let state = row.map(|row| Record::of(self.id, row.as_ref()).map(|record| record.state));
         if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
             return Err(if_aborted);
         }
         self.keep_intents();
-        if state != Ok(Some(RecordState::Committed)) {
-            return Err(Stop::Unknown);
-        }
-        self.round_time = Some(registers.rt.now().since(began));
-        Ok(())
+        if state == Ok(Some(RecordState::Committed)) { Ok(()) } else { Err(Stop::Unknown) }
     }
 
     /// Keeps the cleanup from undoing an attempt that has committed, or may have.

@@ -19,7 +19,7 @@ use crate::node::messages::mesh::Reply;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 
-/// A pending record that a majority has stored under a version from [`Version::of_pending_record`].
+/// A pending record with a version from [`Version::of_pending_record`].
 #[derive(Clone, Copy)]
 pub(super) struct PendingRecord {
     pub id: TransactionId,
@@ -43,26 +43,30 @@ impl Registers {
         })
     }
 
+    /// Like [`Registers::begin`], under a given version. A preempted write fails, and is not repeated.
+    pub(super) fn begin_at(&self, pending: PendingRecord, record: &Record<'_>, only_deletes: bool) -> Operation<'_> {
+        let row = if only_deletes { record.to_row_for_full_disk() } else { record.to_row() };
+        let row = pending_row(&row, pending.version);
+        self.start(false, move |coordinator, core, reply_to| {
+            if core.replicas().epoch() != pending.epoch {
+                return coordinator.reply(core, reply_to, Reply::Written(Err(Failure::Contended)));
+            }
+            let request = record_write(core, pending.id, row, reply_to);
+            coordinator.start_replication(core, request, pending.version, Purpose::Paxos, None);
+        })
+    }
+
     /// Replaces the pending record by this committed one in one round trip. After a failure, only a Paxos round can
     /// tell the outcome.
-    pub(super) fn commit_fast(&self, pending: PendingRecord, record: &OwnedEntry) -> Operation<'_> {
-        let mut version = pending.version.reserved_for_commit().expect("the caller has checked that");
-        if bugs::is_active(Bug::BallotFitsBelowFastCommit) {
-            version = Version { hlc: version.hlc + Version::at_ms(100).hlc, ..version };
-        }
-        if bugs::is_active(Bug::FastCommitVersionFromClock) {
-            version = Version::end_of_ms(self.rt.wall_ms()).with_meta(true).max(version);
-        }
-        // A record without values passes for a row that is written again, so that a full disk accepts it.
-        let first = if has_values(record) { version } else { pending.version };
-        let row = with_lineage(record, version, Lineage { first, base: pending.version });
+    pub(super) fn commit_fast(&self, pending: PendingRecord, record: OwnedEntry) -> Operation<'_> {
         self.start(false, move |coordinator, core, reply_to| {
             core.shards.counters.count(Metric::FastCommits);
             // A change of members moves rows but no promises, so new replicas would not preempt the commit.
             if core.replicas().epoch() != pending.epoch && !bugs::is_active(Bug::FastCommitInLaterEpoch) {
                 return coordinator.reply(core, reply_to, Reply::Written(Err(Failure::Contended)));
             }
-            let request = record_write(core, pending.id, row, reply_to);
+            let request = commit_write(core, pending, &record, reply_to);
+            let version = request.rows[0].entry.version;
             coordinator.start_replication(core, request, version, Purpose::Paxos, None);
         })
     }
@@ -88,13 +92,35 @@ impl Coordinator {
         }
         // The metadata flag is part of a version, so this row needs metadata for the commit's version to be adjacent.
         let version = core.shards.next_version_above(newest).of_pending_record();
-        // By `base`, a preempted write learns that an abort has built on it, and is not repeated over that.
-        let first = record.as_entry().metadata().0.lineage.map_or(version, |lineage| lineage.first);
-        let lineage = Lineage { first, base: version };
-        let request = record_write(core, id, with_lineage(record, version, lineage), reply_to);
+        let request = record_write(core, id, pending_row(record, version), reply_to);
         self.start_replication(core, request, version, Purpose::Plain, core.replicas().me());
         Ok(())
     }
+}
+
+fn pending_row(record: &OwnedEntry, version: Version) -> OwnedEntry {
+    // By `base`, a preempted write learns that an abort has built on it, and is not repeated over that.
+    let first = record.as_entry().metadata().0.lineage.map_or(version, |lineage| lineage.first);
+    with_lineage(record, version, Lineage { first, base: version })
+}
+
+/// Returns the request that writes a committed record under the version that directly follows its pending one.
+pub(super) fn commit_write(
+    core: &Core,
+    pending: PendingRecord,
+    record: &OwnedEntry,
+    reply_to: ReplyTo,
+) -> WriteRequest {
+    let mut version = pending.version.reserved_for_commit().expect("the caller has checked that");
+    if bugs::is_active(Bug::BallotFitsBelowFastCommit) {
+        version = Version { hlc: version.hlc + Version::at_ms(100).hlc, ..version };
+    }
+    if bugs::is_active(Bug::FastCommitVersionFromClock) {
+        version = Version::end_of_ms(core.shards.rt.wall_ms()).with_meta(true).max(version);
+    }
+    // A record without values passes for a row that is written again, so that a full disk accepts it.
+    let first = if has_values(record) { version } else { pending.version };
+    record_write(core, pending.id, with_lineage(record, version, Lineage { first, base: pending.version }), reply_to)
 }
 
 fn with_lineage(record: &OwnedEntry, version: Version, lineage: Lineage) -> OwnedEntry {

@@ -6,6 +6,7 @@
 //! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
 //! - `registers` gives access to keys and records, and `intents` to many locked keys.
+//! - `fast_steps` has the operations by which a first attempt takes only two round trips.
 //! - `record_pool` has the record keys that this core reuses, and `fast_commit` writes the records.
 //!
 //! Unlike other requests, a transaction is a task. It takes several Paxos rounds, beside which a task costs little, and
@@ -13,6 +14,7 @@
 
 mod attempts;
 mod fast_commit;
+mod fast_steps;
 mod group_wait;
 mod intents;
 mod popular;
@@ -172,11 +174,15 @@ impl Coordinator {
         done: impl FnOnce(&mut Coordinator, &mut Core, Result<TransactionResult, Failure>) + 'static,
     ) {
         transaction.take_record(core, &mut self.transactions.records);
+        transaction.may_be_fast = transaction.suits_fast_attempt(core);
+        transaction.answer.set(Some(Box::new(done)));
         self.transactions.registers.spawn(
-            async move |registers| transaction.run(registers).await,
-            move |coordinator, core, (result, record)| {
-                coordinator.transactions.records.put_back(record);
-                done(coordinator, core, result);
+            async move |registers| (transaction.run(registers).await, transaction),
+            move |coordinator, core, (result, transaction)| {
+                coordinator.transactions.records.put_back(transaction.record);
+                if let Some(answer) = transaction.answer.take() {
+                    answer(coordinator, core, result);
+                }
             },
         );
     }

@@ -24,7 +24,7 @@ type ReplicaSet = Option<[u32; REPLICAS_MAX]>;
 
 /// The exclusive use of one record key.
 pub(super) struct RecordSlot {
-    number: u64,
+    pub number: u64,
     attempts: u32,
     /// The highest version that the user of the key has seen there.
     pub newest: Version,

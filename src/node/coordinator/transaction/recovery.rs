@@ -14,6 +14,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::record::{Lock, Record, RecordState, record_key};
+use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -162,9 +163,37 @@ async fn abort_pending(registers: &Registers, records: &LocalRecords) -> Result<
 
 /// Aborts the owner of an intent unless it is decided, and then applies or removes the intent.
 pub(super) async fn resolve_intent(registers: &Registers, key: &[u8], id: TransactionId) -> Result<(), Failure> {
-    let row = registers.abort(id).await?;
+    let mut row = registers.abort(id).await?;
+    if Record::of(id, row.as_ref()).is_none() && !bugs::is_active(Bug::MissingRecordIsReleased) {
+        row = rule_out_late_record(registers, key, id, row).await?;
+    }
     let new_row = Record::of(id, row.as_ref()).and_then(|record| record.new_row(key));
     resolve_remaining(registers, id, &[Lock { key, new_row }]).await
+}
+
+/// Returns a row of the record key that has the decided record of `id`, or shows that it is released. `row` has no such
+/// record. But a fast attempt sends its record beside its locks and with their version, so that could still arrive
+/// unless the key has a chosen row at or above the intent's.
+async fn rule_out_late_record(
+    registers: &Registers,
+    key: &[u8],
+    id: TransactionId,
+    row: Option<OwnedEntry>,
+) -> Result<Option<OwnedEntry>, Failure> {
+    if registers.call(|_, core| core.cluster.is_none()).await {
+        return Ok(row);
+    }
+    // Without the intent there is nothing to resolve now. A lock that is under way may still place it.
+    let locked = registers.peek(key).await?.filter(|locked| locked.as_entry().intent() == Some(id));
+    let floor = locked.ok_or(Failure::Contended)?.version;
+    let is_final = |row: &Option<OwnedEntry>| {
+        Record::of(id, row.as_ref()).is_some() || row.as_ref().is_some_and(|row| row.version >= floor)
+    };
+    if is_final(&row) {
+        return Ok(row);
+    }
+    let row = registers.abort_above(id, floor).await?;
+    if is_final(&row) { Ok(row) } else { Err(Failure::Contended) }
 }
 
 /// Finishes and releases the record under `key`, whose local row has been idle at version `idle`.

@@ -60,6 +60,7 @@ pub(in crate::node::coordinator) struct Registers {
 /// The state of an [`Operation`].
 struct Slot {
     is_read: bool,
+    has_failed: bool,
     reply: Oneshot<Reply>,
     /// The memory of a large row that has been read, until the task takes it.
     memory: Option<Grant>,
@@ -154,6 +155,17 @@ impl Registers {
         self.change_record(TransactionStep::Abort, id)
     }
 
+    /// Like [`Registers::abort`], but by a round of this node with a ballot above `floor`. That also preempts a pending
+    /// record which has yet to arrive. The caller must check that the row has such a version.
+    pub(super) fn abort_above(&self, id: TransactionId, floor: Version) -> Operation<'_> {
+        let proposal = Proposal { command: Command::Step(TransactionStep::Abort, id), needed: Needed::Majority };
+        let request = CasRequest::new(record_key(id.record).into(), proposal);
+        self.start(false, move |coordinator, core, reply_to| {
+            let request = CasRequest { forwarded_by: core.replicas().me(), floor: Some(floor), ..request };
+            coordinator.start_cas(core, reply_to, request);
+        })
+    }
+
     /// Deletes the record of a transaction that has no intent left.
     pub(super) fn release(&self, id: TransactionId) -> Operation<'_> {
         self.change_record(TransactionStep::Release, id)
@@ -229,6 +241,7 @@ impl Registers {
                 reply = Reply::Got(Err(Failure::Busy));
             }
         }
+        slot.has_failed = matches!(reply, Reply::Got(Err(_)) | Reply::Written(Err(_)));
         slot.reply.set(reply);
     }
 
@@ -260,7 +273,8 @@ impl Registers {
         start: impl FnOnce(&mut Coordinator, &mut Core, ReplyTo) + 'static,
     ) -> Operation<'_> {
         let reply = Oneshot::new();
-        let ticket = self.operations.borrow_mut().insert(Slot { is_read, reply: reply.clone(), memory: None });
+        let slot = Slot { is_read, has_failed: false, reply: reply.clone(), memory: None };
+        let ticket = self.operations.borrow_mut().insert(slot);
         self.calls
             .push(move |(coordinator, core)| start(coordinator, core, CoordinatorTicket::Transaction(ticket).into()));
         Operation { registers: self, ticket, reply }
@@ -295,6 +309,11 @@ impl Registers {
 }
 
 impl Operation<'_> {
+    /// True if a failure has arrived already.
+    pub(super) fn has_failed(&self) -> bool {
+        self.registers.operations.borrow().get(self.ticket).is_some_and(|slot| slot.has_failed)
+    }
+
     /// Waits for a queued transaction.
     pub(super) async fn transaction_reply(mut self) -> TransactionReply {
         match (&mut self.reply).await {
@@ -321,6 +340,7 @@ impl Future for Operation<'_> {
         Pin::new(&mut self.reply).poll(cx).map(|reply| match reply {
             Reply::Got(row) => row,
             Reply::Written(written) => written.map(|_| None),
+            Reply::Applied(checked) => checked.map(|()| None),
             Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(None),
             _ => Err(Failure::Undecided),
         })

@@ -1,8 +1,10 @@
 //! A client's transaction across its attempts: what each attempt locks, what happens between two, and when to give up.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use super::attempts::{Attempt, Stop};
+use super::fast_steps::allows_fast_attempt;
 use super::intents::Sizes;
 use super::record_pool::{RecordPool, RecordSlot};
 use super::registers::{RETRY_PAUSE, Registers};
@@ -17,7 +19,9 @@ use crate::base::record::OwnedEntry;
 use crate::base::time::{Instant, millis};
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::RecentExpiry;
+use crate::cluster::transaction::group::may_merge;
 use crate::cluster::transaction::items::Evaluated;
+use crate::node::coordinator::Coordinator;
 use crate::node::core::Core;
 use crate::node::messages::mesh::TransactionRequest;
 use crate::node::shared::counters::Metric;
@@ -33,6 +37,9 @@ const UNCOUNTED_EXPIRY_WAITS: u32 = 8;
 /// After this many failures that are not conflicts, a member of a group goes on alone.
 const GROUP_FAILURES_MAX: u32 = 3;
 
+/// Passes the result of a transaction to its client.
+type Answer = Box<dyn FnOnce(&mut Coordinator, &mut Core, Result<TransactionResult, Failure>)>;
+
 /// A client's transaction across its attempts, or the keys of a group for one attempt.
 pub(super) struct Transaction {
     pub items: Vec<Item>,
@@ -42,7 +49,12 @@ pub(super) struct Transaction {
     cancellation: stop::Stop,
     /// The hash that places all keys, if they lie together, as those of one key group do.
     pub key_group: Option<PlacementHash>,
-    record: Option<RecordSlot>,
+    /// The key of the next attempt's record. At the end, it is present if the key may be reused.
+    pub record: Option<RecordSlot>,
+    /// Present while a transaction that runs alone has not been answered.
+    pub answer: Cell<Option<Answer>>,
+    /// True if the next attempt is to try the fast path.
+    pub may_be_fast: bool,
     /// What the last attempt has measured.
     pub sizes: Sizes,
     /// For each item, true if locking its key would keep it from changing. An intent does not hold back plain writes,
@@ -89,6 +101,8 @@ impl Transaction {
             cancellation,
             key_group,
             record: None,
+            answer: Cell::new(None),
+            may_be_fast: false,
             sizes: Sizes::default(),
             read_once: None,
             may_lock_reads: core.replicas().may_propose(),
@@ -160,12 +174,26 @@ impl Transaction {
         self.record = Some(records.take(core, self.key_group, self.failed_attempts == self.conflicts));
     }
 
-    /// Returns the answer for the client, and the record key if it may be reused.
-    pub(super) async fn run(
-        mut self,
-        registers: &Registers,
-    ) -> (Result<TransactionResult, Failure>, Option<RecordSlot>) {
-        let result = match self.make_attempts(registers).await {
+    /// True if the transaction is small, has not failed yet, and needs only a majority that a fast attempt can reach.
+    pub(super) fn suits_fast_attempt(&self, core: &Core) -> bool {
+        let replicas = core.replicas();
+        self.failed_attempts == 0
+            && may_merge(&self.items)
+            && replicas.paxos_quorum(self.needed) == replicas.paxos_quorum(Needed::Majority)
+            && self.record.as_ref().is_some_and(|record| allows_fast_attempt(core, &self.items, record.number))
+    }
+
+    /// Answers the client of a transaction that has committed, while its attempt goes on.
+    pub(super) fn answer_early(&self, registers: &Registers, results: &[ItemResult]) {
+        if let Some(answer) = self.answer.take() {
+            let results = results.to_vec();
+            registers.calls.push(move |(coordinator, core)| answer(coordinator, core, Ok(Ok(results))));
+        }
+    }
+
+    /// Returns the answer for the client.
+    pub(super) async fn run(&mut self, registers: &Registers) -> Result<TransactionResult, Failure> {
+        match self.make_attempts(registers).await {
             Ok(results) => Ok(Ok(results)),
             Err(Stop::Rejected { item, why, found }) => {
                 let listing =
@@ -175,8 +203,7 @@ impl Transaction {
             }
             Err(Stop::Declined(why)) => Ok(Err(why)),
             Err(stop) => Err(stop.failure()),
-        };
-        (result, self.record)
+        }
     }
 
     /// Makes attempts until one is final or the timeout has passed.
@@ -327,6 +354,10 @@ impl Transaction {
 
     pub(super) fn only_reads(&self) -> bool {
         self.items.iter().all(|item| item.write.is_none())
+    }
+
+    pub(super) fn only_deletes(&self) -> bool {
+        !self.only_reads() && !self.items.iter().any(Item::adds_data)
     }
 
     pub(super) fn now_ms(&self, registers: &Registers) -> u64 {

@@ -14,7 +14,9 @@ use crate::cluster::PeerState;
 use crate::cluster::standing::{Pace, Standing};
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
-use crate::wire::hello::{PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old};
+use crate::wire::hello::{
+    PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old,
+};
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -52,6 +54,16 @@ impl Peers {
     /// True if a peer can be told for how long a forwarded request has been held back.
     pub(crate) fn knows_held_cas(&self, node: NodeId) -> bool {
         self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_HELD_CAS
+    }
+
+    /// True if a peer takes part in fast rounds.
+    pub(crate) fn knows_fast_rounds(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_FAST_ROUNDS
+    }
+
+    /// True if all members know fast rounds. One without a link may just have been restarted with an older release.
+    pub(crate) fn all_know_fast_rounds(&self) -> bool {
+        self.others().all(|node| self.is_linked(node) && self.knows_fast_rounds(node))
     }
 
     /// True if requests may be waiting for a member that does not answer.

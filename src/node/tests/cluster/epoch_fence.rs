@@ -26,13 +26,13 @@ const REPLACE_A: &str = r#"{"replace":{"a:1":"c:1"}}"#;
 const LAG: Duration = Duration::from_secs(3);
 
 /// A link to A, opened under the name of B.
-struct Link<'t> {
+pub(super) struct Link<'t> {
     cluster: &'t TestCluster,
     client: Client,
 }
 
 impl<'t> Link<'t> {
-    fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
+    pub(super) fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
         // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
         let mut client = Client::connect(&cluster.client, address(A), 0);
         let purpose = if is_rpc { Purpose::Rpc } else { Purpose::Link { initiator_core: 0 } };
@@ -41,13 +41,13 @@ impl<'t> Link<'t> {
         Link { cluster, client }
     }
 
-    fn send(&mut self, message: &Message<'_>) {
+    pub(super) fn send(&mut self, message: &Message<'_>) {
         let mut bytes = Vec::new();
         frame::put(&mut bytes, 1, message);
         self.cluster.world.run(&self.cluster.client, self.client.send(&bytes));
     }
 
-    fn request<T>(&mut self, message: &Message<'_>, read: impl FnOnce(Message<'_>) -> T) -> T {
+    pub(super) fn request<T>(&mut self, message: &Message<'_>, read: impl FnOnce(Message<'_>) -> T) -> T {
         self.send(message);
         let response =
             self.cluster.world.run(&self.cluster.client, self.client.receive_for(Duration::from_millis(200)));

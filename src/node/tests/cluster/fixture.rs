@@ -113,6 +113,16 @@ impl TestCluster {
         cluster
     }
 
+    /// Leaves all conditional writes and transactions to ordinary rounds. Call it after setting `adjust`.
+    pub(super) fn without_fast_rounds(mut self) -> TestCluster {
+        let adjust = self.adjust;
+        self.adjust = Box::new(move |config| {
+            adjust(config);
+            config.tunables.fast_round_row_bytes_limit = 0;
+        });
+        self
+    }
+
     /// Creates a cluster, starts all nodes, and waits until they have connected to each other.
     pub(crate) fn running(seed: u64) -> TestCluster {
         TestCluster::new(seed).started()

@@ -333,7 +333,10 @@ fn read_repair_reaches_a_distant_member() {
 fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and_afterwards() {
     const HOT_KEYS: u64 = 10;
     let update: Request = |n| put_with("if=present", &format!("k{}", n % HOT_KEYS), "v");
-    let mut scene = Scene::new(2, false);
+    let cluster = with_majorities(2).without_fast_rounds();
+    cluster.world.end_stalls();
+    let mut scene = Scene::of(cluster.started());
+    fill(&scene.cluster, A, "w=3", KEYS);
     for slow in [Some((C, Cause::Distance)), Some((A, Cause::Distance)), None] {
         scene.allows_unknown = true;
         scene.change_to(slow, &[A, B, C], update);
@@ -372,7 +375,7 @@ fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
         member.zone = zone.to_owned();
     }
     cluster.world.end_stalls();
-    let cluster = cluster.started();
+    let cluster = cluster.without_fast_rounds().started();
     let value = "v".repeat(50_000);
     // Returns how many values each node has sent to another zone for this request.
     let values_sent = |node: u16, request: &str| {

@@ -24,6 +24,7 @@ mod clocks;
 mod counters;
 mod epoch_fence;
 mod failures;
+mod fast_rounds;
 pub(crate) mod fixture;
 mod history;
 mod large_values;

@@ -12,7 +12,7 @@ fn version_field(version: u16) -> String {
 }
 
 /// Restarts a node, whose handshakes have this protocol version from now on.
-fn boot_as(cluster: &TestCluster, node: u16, version: u16) {
+pub(super) fn boot_as(cluster: &TestCluster, node: u16, version: u16) {
     let [from, to] = [PROTOCOL_VERSION, version].map(|version| version_field(version).into_bytes());
     cluster.world.set_rewrite(ip_of(node), Rewrite { from, to });
     cluster.boot(node);

@@ -13,7 +13,7 @@ fn start(timeout: Duration) -> TestCluster {
     cluster.adjust = Box::new(move |config| config.cluster.as_mut().expect("a member").timeout = timeout);
     cluster.world.end_stalls();
     cluster.world.widen_sockets();
-    cluster.started()
+    cluster.without_fast_rounds().started()
 }
 
 /// Returns keys for which C proposes, and B in its place.

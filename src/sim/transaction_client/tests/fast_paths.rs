@@ -1,4 +1,4 @@
-//! Runs with the timing that exposes each wrong shortcut of fast writes and fast commits.
+//! Runs with the timing that exposes each wrong shortcut of the fast paths.
 
 use super::*;
 
@@ -44,4 +44,44 @@ fn injected_bugs_in_fast_commits_are_caught() {
     for bug in [Bug::BallotFitsBelowFastCommit, Bug::FastCommitVersionFromClock, Bug::FastCommitIgnoresPromises] {
         assert_caught(bug, 3, Fault::Delay, DEADLOCKS);
     }
+}
+
+/// Increments beside plain writes and reads.
+const COUNTERS: &[&str] = &["%a; a", "%a; %b", "=a; a; %b", "%b; b; a"];
+/// A transaction whose intents plain writes replace.
+const OVERWRITTEN: &[&str] = &["+a +b", "=a; b; a", "=b; a; b"];
+/// A transaction that reads a key which plain writes change.
+const READ_CHANGED: &[&str] = &["+a b", "=b; a", "+c b"];
+/// Each transaction writes what the other reads.
+const WRITE_SKEW: &[&str] = &["+a b", "+b a"];
+
+/// The even seeds do not avoid busy keys, so most of their requests try a fast path.
+fn run_fast(seed: u64, fault: Fault, scripts: &[&'static str]) -> Result<Report, Violation> {
+    run(&Plan { bursts: sized(20, 60), cores_max: 2, ..plan(2 * seed, 3) }, fault, scripts)
+}
+
+#[test]
+fn fast_rounds_and_fast_transactions_are_serializable() {
+    let mut sum = Report::default();
+    for seed in crate::node::tests::sim_seeds(6) {
+        for (fault, scripts) in [
+            (Fault::DelayAndSkew, COUNTERS),
+            (Fault::DelayAndReset, COUNTERS),
+            (Fault::Crash, COUNTERS),
+            (Fault::DelayAndSkew, OVERWRITTEN),
+            (Fault::DelayAndReset, READ_CHANGED),
+            (Fault::Delay, WRITE_SKEW),
+        ] {
+            let report = run_fast(seed, fault, scripts);
+            sum.add(&report.unwrap_or_else(|violation| panic!("SEED={seed} {fault:?}: {}", violation.0)));
+        }
+    }
+    eprintln!("{sum:?}");
+    assert!(sum.fast_rounds > 50 && sum.fast_rounds_declined > 0 && sum.fast_transactions_validated > 0, "{sum:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_injected_apply_with_a_version_from_the_clock_is_caught() {
+    assert_caught_by(Bug::ApplyVersionFromClock, |seed| run_fast(seed, Fault::DelayAndSkew, OVERWRITTEN));
 }

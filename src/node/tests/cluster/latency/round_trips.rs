@@ -58,14 +58,16 @@ fn requests_take_the_documented_round_trips() {
     open_all_links(&cluster);
     let reads = json!({"items": [{"key": "a"}, {"key": "b"}]});
     let writes = json!({"items": [{"key": "a", "value": "1"}, {"key": "b", "value": "1"}]});
+    let read_and_write = json!({"items": [{"key": "a", "if": "present"}, {"key": "b", "by": 1}]});
     for (request, expected) in [
         (put("a", "1"), 1.0),
         ("DELETE /kv/c HTTP/1.1\r\nHost: a\r\n\r\n".to_owned(), 1.0),
         (get("/get?key=a"), 1.0),
-        (put_with("if=present", "a", "2"), 2.7),
-        (post("/incr?key=a", ""), 2.7),
-        (post("/expire?key=a&ttl=1h", ""), 2.7),
-        (post("/txn", &writes.to_string()), 9.0),
+        (put_with("if=present", "a", "2"), 1.0),
+        (post("/incr?key=a", ""), 1.0),
+        (post("/expire?key=a&ttl=1h", ""), 1.0),
+        (post("/txn", &writes.to_string()), 2.0),
+        (post("/txn", &read_and_write.to_string()), 2.0),
         (post("/txn", &reads.to_string()), 2.0),
     ] {
         let counted = round_trips(&cluster, &request, "20");
@@ -83,10 +85,19 @@ fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
     let to_other_keys = round_trips_under_load(&scene, write);
     let to_one_key = round_trips_under_load(&scene, |_| put("popular", "v"));
     assert!(to_other_keys < 1.05 && to_one_key < 1.2, "{to_other_keys} and {to_one_key}");
+    let creations = round_trips_under_load(&scene, create);
+    assert!(creations < 1.2, "{creations}");
+    let transactions = round_trips_under_load(&scene, |n| {
+        post(
+            "/txn",
+            &json!({"items": [{"key": format!("a{n}"), "by": 1}, {"key": format!("b{n}"), "by": 1}]}).to_string(),
+        )
+    });
+    assert!(transactions < 2.4, "{transactions}");
 }
 
 #[test]
-fn a_write_waits_for_one_sync_and_a_transaction_for_six() {
+fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_under_four() {
     let cluster = with_majorities(1);
     cluster.world.end_stalls();
     let cluster = cluster.started();
@@ -101,9 +112,10 @@ fn a_write_waits_for_one_sync_and_a_transaction_for_six() {
     for node in cluster.nodes() {
         cluster.world.disk(ip_of(node)).slow_down(ROUND_TRIP);
     }
-    for (request, expected) in [(put("c", "1"), 1.0), (transaction, 6.0)] {
+    for (request, expected) in [(put("c", "1"), 1.0..1.4), (post("/incr?key=a", ""), 2.0..2.4), (transaction, 3.0..4.0)]
+    {
         let syncs = round_trips(&cluster, &request, "200 ");
-        assert!((expected..expected + 0.4).contains(&syncs), "{request}: {syncs}");
+        assert!(expected.contains(&syncs), "{request}: {syncs}");
     }
 }
 

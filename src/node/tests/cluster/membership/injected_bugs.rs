@@ -87,7 +87,8 @@ fn a_commit_prepares_if_the_members_have_changed_since_its_pending_record() {
         }
         bugs::inject(bug);
         let items: Vec<String> = (0..3).map(|n| format!(r#"{{"key":"t{n}","by":1}}"#)).collect();
-        let transaction = post("/txn", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
+        // A fast attempt is too short to span the change, and a transaction at `all` makes none.
+        let transaction = post("/txn?consistency=all", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
         let mut client = cluster.start_request(A, &transaction.repeat(40));
         cluster.request_change(B, r#"{"add":["d:1"]}"#);
         for _ in 0..40 {

@@ -86,7 +86,7 @@ fn many_keys_on_which_replicas_differ_are_read_side_by_side() {
 /// Lets A put values that take `delay` to reach B, while C begins rounds that find their keys absent. Returns false if
 /// a scan through A shows a value that a round then replaces.
 fn scanned_values_outlast_rounds(delay: Duration) -> bool {
-    let mut cluster = with_majorities(0);
+    let mut cluster = with_majorities(0).without_fast_rounds();
     cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
     let cluster = cluster.started();
     cluster.world.end_stalls();
@@ -97,7 +97,7 @@ fn scanned_values_outlast_rounds(delay: Duration) -> bool {
     // Each phase of a round takes this long.
     cluster.world.delay_link(ip_of(C), ip_of(B), Duration::from_millis(100));
     cluster.world.delay_link(ip_of(A), ip_of(B), delay);
-    let keys: Vec<String> = (0..8).map(|number| format!("lock{number}")).collect();
+    let keys: Vec<String> = (0..24).map(|number| format!("lock{number}")).collect();
     for (node, query, value) in [(A, "w=1", "shown"), (C, "if=absent", "taken")] {
         for key in &keys {
             start_client(&cluster, node, vec![put_with(query, key, value)]);
