@@ -446,7 +446,15 @@ fn write_of(core: &Core, reply_to: ReplyTo, row: OwnedRow, needed: Needed) -> Wr
     let hash = core.shards.partitioner().hash(&row.key);
     let shard = hash.shard(core.shards.owners.shards());
     let needed = core.replicas().paxos_quorum(needed);
-    WriteRequest { client: reply_to, rows: vec![row], hash, shard, needed, epoch: core.replicas().epoch() }
+    WriteRequest {
+        client: reply_to,
+        rows: vec![row],
+        hash,
+        shard,
+        needed,
+        epoch: core.replicas().epoch(),
+        until_ms: None,
+    }
 }
 
 /// Assigns `count` consecutive versions above `seen`, and returns the highest as a ballot.

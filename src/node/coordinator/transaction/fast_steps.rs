@@ -101,7 +101,7 @@ impl Coordinator {
         let needed = majority(core);
         let write = |key, entry, epoch| {
             let rows = vec![OwnedRow { key, entry }];
-            WriteRequest { client: reply_to, rows, hash, shard, needed, epoch }
+            WriteRequest { client: reply_to, rows, hash, shard, needed, epoch, until_ms: None }
         };
         match step {
             FastStep::Inspect => self.inspect_for_fast_attempt(core, reply_to, &key, hash),
