@@ -35,14 +35,12 @@ from ycsb import VALUE_BYTES
 from ycsb_client import Client
 
 SETTINGS = ["MEMORY_LIMIT=2GB"]
-# Even an idle member writes its clock once a second.
+# Even an idle member writes its clock every 0.7 s.
 QUIET_S = 0.5
 
 
-def start(program: str, home: Path, core: list[str], is_first: bool, stack: contextlib.ExitStack) -> Node:
-    [port] = free_ports(1)
-    peers = ["-peers", f"{HOST}:{port}"] if is_first else []
-    flags = ["-advertise", f"{HOST}:{port}", "-join", *peers]
+def start(program: str, home: Path, core: list[str], port: int, more: list[str], stack: contextlib.ExitStack) -> Node:
+    flags = ["-advertise", f"{HOST}:{port}", *more]
     node = Launch(program, env=SETTINGS, launcher=core).node(stack, home / str(port), port, flags)
     node.start()
     return node
@@ -81,7 +79,8 @@ def measure_start(node: Node) -> None:
 
 
 def measure_all(program: str, home: Path, records: int, stack: contextlib.ExitStack) -> None:
-    node = start(program, home, SERVER_CORE, True, stack)
+    port, new_port = free_ports(2)
+    node = start(program, home, SERVER_CORE, port, [], stack)
     url = node.address
     node.wait_for_all_replicas()
     measure("load", [node], Client(rust_program("ycsb", home), "http", [node.port], records, VALUE_BYTES).load)
@@ -94,7 +93,11 @@ def measure_all(program: str, home: Path, records: int, stack: contextlib.ExitSt
     shutil.rmtree(restored)
     measure("export", [node], lambda: run(program, "export", url))
 
-    new = start(program, home, CLIENT_CORE, False, stack)
+    # A single node can be given members only while it runs with -join.
+    node.stop()
+    node = start(program, home, SERVER_CORE, port, ["-join"], stack)
+    node.wait_for_all_replicas()
+    new = start(program, home, CLIENT_CORE, new_port, ["-join"], stack)
     measure("adding a member", [node, new], lambda: run(program, "cluster", "-at", url, "add", new.address))
     measure("full repair", [node, new], lambda: run(program, "repair", url))
 

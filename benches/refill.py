@@ -77,12 +77,11 @@ class Refill:
         self.client = Client(ycsb, "http", self.ports[:-1], args.keys, VALUE_BYTES)
         self.sender, self.receiver = f"{HOST}:{self.ports[0]}", f"{HOST}:{self.ports[-1]}"
 
-    def start(self, program: Path, at: int, stack: contextlib.ExitStack) -> Node:
+    def start(self, program: Path, at: int, founders: list[int], stack: contextlib.ExitStack) -> Node:
         port = self.ports[at]
-        founders = self.ports[:1] if self.args.add else self.ports
         core = SERVER_CORE if port == self.ports[-1] else CLIENT_CORE
         launch = Launch(program, env=[*SETTINGS, f"KVSTORE_SHARDS={self.args.shards}"], launcher=core)
-        flags = ["-advertise", f"{HOST}:{port}", "-peers", member_list(founders)]
+        flags = ["-advertise", f"{HOST}:{port}", *(["-peers", member_list(founders)] if founders else [])]
         node = launch.node(stack, self.folders[at] / str(port), port, flags)
         node.start()
         return node
@@ -92,7 +91,8 @@ class Refill:
 
     def load(self, program: Path) -> None:
         with contextlib.ExitStack() as stack:
-            members = [self.start(program, at, stack) for at in range(1 if self.args.add else len(self.ports))]
+            founders = self.ports[:1] if self.args.add else self.ports
+            members = [self.start(program, at, founders, stack) for at in range(len(founders))]
             members[0].wait_for_all_replicas()
             self.client.load()
             for member in members:
@@ -103,7 +103,9 @@ class Refill:
     def fill(self, program: Path, has_clients: bool) -> Result:
         shutil.rmtree(self.folders[-1] / str(self.ports[-1]), ignore_errors=True)
         with contextlib.ExitStack() as stack:
-            *senders, receiver = [self.start(program, at, stack) for at in range(len(self.ports))]
+            # A node whose -peers names only itself cannot be given members.
+            founders = [] if self.args.add else self.ports
+            *senders, receiver = [self.start(program, at, founders, stack) for at in range(len(self.ports))]
             for sender in senders:
                 wait_until_idle([sender.process], QUIET_S)
             if has_clients:

@@ -40,9 +40,6 @@ pub(crate) enum Bug {
     DirtySliceOverlooked,
     /// Dirty slices count as clean as soon as the first page of their pass has been sent.
     DirtySliceClearedEarly,
-    /// A bootstrapping node with an empty disk serves reads before it has all its data, and so misses acknowledged
-    /// writes.
-    ReadsWhileBootstrapping,
     /// Puts use the disk space that is reserved for deletions, so a full disk cannot be freed.
     ReserveSpent,
     /// A majority read fails if full disks refuse its write-back.
@@ -134,8 +131,6 @@ pub(crate) enum Bug {
     CleanupWhileServing,
     /// A vote on the next epoch is not persisted.
     VoteForgotten,
-    /// A restart uses the member list from the flags, ignoring later membership changes.
-    FlagsWin,
     /// A new member assigns versions with the node number of another member.
     NumberReused,
     /// A replica that gives up a slice streams it although it still has open Paxos promises.
@@ -251,22 +246,18 @@ pub(crate) enum Bug {
     MergeLosersDropped,
     /// Streaming leaves out displaced rows.
     HistoryNotStreamed,
-    /// A member that is restored under another name uses the rows that it had kept as a former replica.
-    StaleRowsRestored,
-    /// A member with stale rows refuses to start, or uses them with `-reform`, although others could replace them.
-    StaleRowsRefused,
-    /// A start with another member list forgets the slices that it had yet to hand over to the members of the last.
-    DebtForgotten,
-    /// A start with another member list does not send again what it has delivered under a list that never settled.
-    UnsettledDeliveryFinal,
     /// A member that is started without `-peers` serves as a single node.
     MemberRunsAlone,
-    /// A formed cluster can be changed through the settings of any member.
-    AnyListAccepted,
-    /// A new data directory serves as soon as the members that it has not met are down.
-    NewDirectoryCounts,
-    /// Members serve under a list with other names before all have shown their known directories.
-    MoveUnchecked,
+    /// Empty nodes found a cluster with a few restored members, without `-reform`.
+    EmptyMembersCount,
+    /// The members of a forced epoch serve before they have exchanged their rows.
+    ForcedEpochServes,
+    /// In a forced epoch, a member sends only the slices that it goes on replicating.
+    OnlyReplicasSend,
+    /// A member forgets at a restart which generations of the others it has seen.
+    GenerationsForgotten,
+    /// A member serves majorities before it has met half of the members.
+    MinorityServes,
     /// A flush leaves the cached row of a key that it writes.
     FlushKeepsCachedRow,
     /// A flush leaves the cached row of a key whose new row is late, although that may be the newer one.

@@ -57,6 +57,15 @@ pub(crate) enum Setting {
 pub(crate) const START_EMPTY: &str =
     "keep its directory and, only if the other members serve without it, start it with a new, empty -dir";
 
+/// The advice if too few members are left to vote.
+pub(crate) const REFORM: &str = "keep all directories, and start all nodes that are left with -reform and a -peers \
+    that names only them, which gives up the writes that only the others have";
+
+/// Returns the command that takes members back with the other directories that they have now.
+pub(crate) fn replace_command(names: &[&str], has_rows: bool) -> String {
+    format!("kvstore cluster replace {}{}", names.join(","), if has_rows { " -force" } else { "" })
+}
+
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReportFailure {
@@ -108,8 +117,8 @@ pub(crate) struct ChangePlan {
     pub transfers: Vec<Transfer>,
     /// A stable epoch with the unchanged configuration, which must be decided first in order to trigger cleanup.
     ///
-    /// In epoch 0, a change of the member list in the settings leaves rows on their former replicas. If such a member
-    /// regained those slices, keys that were deleted in the meantime would come back. Any later epoch removes those
+    /// Under a release up to 0.18.0, a change of `-peers` has left rows on their former replicas. If such a member
+    /// regained those slices, keys that were deleted in the meantime would come back. The first vote removes those
     /// rows.
     pub prelude: Option<Epoch>,
     /// The members whose disks are expected to be full after the change.
@@ -252,7 +261,7 @@ fn plan_with_token_names(
     }
     let regains = |transfer: &Transfer| planner.member(&transfer.to).is_some_and(|report| report.data_bytes > 0);
     let may_have_leftovers =
-        current.number == 0 && current.list.seats.len() > usize::from(current.list.replication_factor());
+        current.is_old_list() && current.list.seats.len() > usize::from(current.list.replication_factor());
     let prelude = (may_have_leftovers && transfers.iter().any(regains)).then(|| Epoch {
         number: 1,
         what: "clean up".to_owned(),
@@ -287,25 +296,20 @@ impl Planner<'_> {
     /// Returns what a member needs that has replied, but whose report does not count. Returns `None` if it is down.
     fn remedy(&self, name: &str) -> Option<String> {
         let report = self.report(name)?;
-        let replace = format!("kvstore cluster replace {name}");
-        Some(if !self.current.member(name)?.matches_directory(&report.node) {
+        let has_other_directory = |config: &&MemberConfig| {
+            self.report(&config.name).is_some_and(|report| !config.matches_directory(&report.node))
+        };
+        let others: Vec<&str> =
+            self.current.members().filter(has_other_directory).map(|config| &*config.name).collect();
+        let replace = replace_command(&[name], false);
+        Some(if others.contains(&name) {
+            let has_rows = others.iter().any(|other| self.report(other).is_some_and(|report| report.data_bytes > 0));
+            let replace = replace_command(&others, has_rows);
             format!("{name} answers with another data directory: correct its -dir, or {replace}")
         } else if (report.era, report.number) == (self.current.era, self.current.number) {
             format!("{name} runs on an old copy of its data directory: {START_EMPTY}, then {replace}")
         } else {
             format!("{name} answers, but is not in epoch {} of this cluster; its log says why", self.current.number)
-        })
-    }
-
-    /// Returns the advice for a name in `-peers` that has never answered, if `name` is one. The rows meant for
-    /// it are still on their former replicas, so giving it up would lose them needlessly.
-    fn typo_advice(&self, name: &str) -> Option<String> {
-        let is_unknown = self.current.member(name)?.node.is_empty() && self.report(name).is_none();
-        (is_unknown && self.current.number == 0).then(|| {
-            format!(
-                "{name} has never been met; if it is mistyped or will never start, correct -peers on all members, and \
-                 restart them with the directories that they have"
-            )
         })
     }
 
@@ -374,7 +378,7 @@ impl Planner<'_> {
     }
 
     /// Checks the members' reports: no lost member answers, none is too old, every voter has been met, a quorum is
-    /// reachable, no member is bootstrapping (unless the request names lost members), and a smaller N still satisfies
+    /// reachable, no member lacks or owes rows (unless the request names lost members), and a smaller N still satisfies
     /// the W and R of every member that stays.
     fn check_members(&self, epoch: &Epoch) -> Result<(), ChangeError> {
         if let Some(name) = self.request.lost.iter().find(|name| self.member(name).is_some()) {
@@ -386,19 +390,16 @@ impl Planner<'_> {
                 return refused(why.clone());
             }
         }
-        for MemberConfig { name, .. } in epoch.voters() {
-            if let Some(Err(ReportFailure::Other(why))) = self.reports.get(name)
-                && let Some(advice) = self.typo_advice(name)
-            {
-                return refused(format!("{name} cannot be reached ({why}); start it before members change; {advice}"));
-            }
+        // Only an old list can have such a member. Its rows are still on other members, and a vote would remove them.
+        let is_unknown = |config: &&MemberConfig| config.node.is_empty() && self.report(&config.name).is_none();
+        if let Some(MemberConfig { name, .. }) = epoch.voters().find(is_unknown) {
+            return refused(format!(
+                "{name} has never been met: start it or, if it is mistyped, correct -peers on all members and restart"
+            ));
         }
         let all = epoch.list.seats.len();
         let needed = votes_needed(all, epoch.has_in_place_replacement());
         if replies < needed {
-            if let Some(advice) = self.request.lost.iter().find_map(|name| self.typo_advice(name)) {
-                return Err(ChangeError::NotApplied(format!("{}; {advice}", too_few_replies(replies, all, needed))));
-            }
             let mut absent = epoch.voters().filter(|config| self.member(&config.name).is_none());
             let remedy = absent.find_map(|config| self.remedy(&config.name));
             return Err(match (no_majority(replies, all, needed), remedy) {
@@ -437,12 +438,10 @@ impl Planner<'_> {
                     format!("the disk of {other} is full, so it takes no rows: enlarge that disk, or delete keys")
                 }
                 Some(_) => continue,
-                None => self.typo_advice(other).unwrap_or_else(|| {
-                    format!(
-                        "{other} is down: start it or, if it is gone for good, remove it with -lost, which gives up \
-                         the writes that only it has"
-                    )
-                }),
+                None => format!(
+                    "{other} is down: start it or, if it is gone for good, remove it with -lost, which gives up the \
+                     writes that only it has"
+                ),
             };
             why = format!("{why}; {cause}");
         }
@@ -466,15 +465,31 @@ impl Planner<'_> {
                 ));
             }
             let is_copy = self.current.members().any(|config| config.node == report.node);
-            let may_keep_data = !is_copy && self.current.member(name).is_some() && report.era == self.current.era;
+            let has_other_cluster = report.number > 0 && report.era != self.current.era;
+            let may_keep_data = !is_copy && !has_other_cluster && self.current.member(name).is_some();
             let is_forced = may_keep_data && self.request.force;
             if is_copy || report.data_bytes > 0 && !is_forced {
                 let bytes = show_bytes(report.data_bytes);
                 let alternative = if may_keep_data { ", or use -force if it was restored or salvaged" } else { "" };
                 return refused(format!("{name} has {bytes} of its own: {START_EMPTY}{alternative}"));
             }
+            if self.is_outdated(report) {
+                return refused(format!(
+                    "the members have purged tombstones that {name} may lack, so deleted keys could come back: \
+                     {START_EMPTY}, then {}",
+                    replace_command(&[name], false)
+                ));
+            }
         }
         Ok(())
+    }
+
+    /// True if a joining node has rows that are too old to serve, so that the change could never end.
+    fn is_outdated(&self, joiner: &NodeReport) -> bool {
+        let members = self.current.members().filter_map(|config| self.member(&config.name)?.start.as_ref());
+        let purged_ms = members.map(|start| start.purged_ms).max().unwrap_or(0);
+        let is_too_old = joiner.start.as_ref().is_some_and(|start| start.age_ms < purged_ms);
+        is_too_old && joiner.data_bytes > 0 && self.current.list.replication_factor() > 1
     }
 
     /// Lists the transfers with their estimated sizes. Fails if a sender is down or, without `force`, if a slice has
@@ -483,12 +498,10 @@ impl Planner<'_> {
         let is_gone = |slice: &Slice| placement.ring.replicas(*slice).iter().all(|node| placement.lost.contains(node));
         let gone = Slice::all().filter(is_gone).count();
         if gone > 0 && !self.request.force {
-            let typo_advice = self.request.lost.iter().find_map(|name| self.typo_advice(name));
-            let advice = typo_advice.as_deref().unwrap_or(
-                "if a directory with them still exists, keep it and start its member; otherwise use -force to accept \
-                 their loss",
-            );
-            return refused(format!("the keys of {gone} of {SLICES} slices have no other copy; {advice}"));
+            return refused(format!(
+                "the keys of {gone} of {SLICES} slices have no other copy; if a directory with them still exists, keep it \
+                 and start its member; otherwise use -force to accept their loss"
+            ));
         }
         let slices_owned = placement.ring.load().slices;
         let transfers = placement.transfers().into_iter().map(|transfer| {
@@ -531,7 +544,7 @@ impl Planner<'_> {
                 }
                 continue;
             };
-            if report.unclean.intersects(&gained) && !is_new {
+            if report.unclean.intersects(&gained) && (!is_new || report.data_bytes > 0) {
                 return Err(ChangeError::NotYet(format!(
                     "{name} is still cleaning up rows that it would receive again"
                 )));
@@ -555,16 +568,11 @@ impl NodeReport {
 /// Returns the error for a change that has reached too few members for a quorum.
 #[must_use]
 pub(crate) fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
-    ChangeError::NotApplied(format!(
-        "{}; if the others are gone for good, and not just cut off, keep all directories and start those that are left \
-         with -reform, which gives up the writes that only the others have",
-        too_few_replies(replies, all, needed)
-    ))
-}
-
-fn too_few_replies(replies: usize, all: usize, needed: usize) -> String {
     let verb = if replies == 1 { "answers" } else { "answer" };
-    format!("nothing was changed: {replies} of {all} members {verb}, {needed} are needed")
+    ChangeError::NotApplied(format!(
+        "nothing was changed: {replies} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
+         and not just cut off, {REFORM}"
+    ))
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@
 //!  a b c                  a b c and a b c d        a b c d, or a b c if the change is cancelled
 //! ```
 //!
-//! Epoch 0 is the member list in the settings. Each later epoch is decided by the members of the previous one, with
-//! Paxos ([`crate::cluster::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the
-//! first configuration. Members compare it in the handshake.
+//! The first epoch follows from the settings and the data directories ([`crate::cluster::formation`]). Each later one
+//! is decided by the members of the previous one, with Paxos ([`crate::cluster::vote`]). The sequence of epochs is
+//! identified by the cluster id, which members compare in the handshake.
 //!
 //! These types are serialized as JSON, both between members and in the file `EPOCH`.
 
@@ -34,8 +34,8 @@ pub(crate) struct MemberConfig {
     pub place: String,
     /// The member number contained in the versions that this member assigns. Numbers are allocated round-robin.
     pub number: u8,
-    /// The identity of the member's data directory, in hex. Empty if the proposer of the epoch had never met the
-    /// member.
+    /// The identity of the member's data directory, in hex. It is empty if a release up to 0.18.0 had never met the
+    /// member, and in a list from the settings.
     pub node: String,
     /// The epoch in which the member joined.
     pub since: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Configuration {
 /// One numbered state of the membership. It is joint if `next` is set, and stable otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Epoch {
-    /// The cluster id, which is derived from the first configuration.
+    /// The cluster id, which is derived from the first epoch.
     pub era: u64,
     pub number: u64,
     /// The configuration. In a joint epoch, this is the old one.
@@ -71,6 +71,18 @@ pub(crate) struct Epoch {
     pub what: String,
     /// The [`MemberConfig::number`] that was allocated last.
     pub last_number: u8,
+    /// True if this joint epoch has begun the cluster from directories whose rows may be anywhere. The members of
+    /// `list` then send all their rows to the replicas of `next`, and no client is served.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
+    /// The past before this time cannot be read, because a forced epoch has lacked a part of it. In that epoch itself,
+    /// the time is `u64::MAX`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub history_from_ms: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Formats the identity of a data directory as it is stored in [`MemberConfig::node`].
@@ -93,6 +105,36 @@ impl MemberConfig {
 }
 
 impl Configuration {
+    /// Builds the configuration of a topology. `n` is the configured replication factor. `node` returns the identity of
+    /// a member's data directory, if it is known.
+    pub(crate) fn of(topology: &Topology, n: u16, node: impl Fn(&str) -> Option<u128>) -> Configuration {
+        let configs = topology.members().iter().zip(0..=u8::MAX).map(|(member, number)| MemberConfig {
+            name: member.name.clone(),
+            zone: member.zone.clone(),
+            place: topology.token_names()[usize::from(number)].clone(),
+            number,
+            node: node(&member.name).map(format_node_id).unwrap_or_default(),
+            since: 0,
+            had: 0,
+        });
+        let configs: Vec<MemberConfig> = configs.collect();
+        let replication_factor = topology.replication_factor() as u16;
+        let n =
+            if topology.replication_factor() < configs.len() { replication_factor } else { n.max(replication_factor) };
+        let mut list = Configuration { seats: configs, n, virtual_nodes: topology.virtual_nodes() };
+        list.set_zone_replicas(topology.zone_replicas());
+        list
+    }
+
+    /// Returns the sorted names of the members.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.seats.iter().map(|config| config.name.as_str()).collect()
+    }
+
+    pub(crate) fn has_names_of(&self, other: &Configuration) -> bool {
+        self.names() == other.names()
+    }
+
     /// Returns the topology of this configuration, or an error if no ring can be built from it.
     pub(crate) fn topology(&self) -> Result<Topology, String> {
         let member = |config: &MemberConfig| {
@@ -150,25 +192,10 @@ impl Configuration {
 }
 
 impl Epoch {
-    /// Builds epoch 0. `n` is the configured replication factor. `node` returns the identity of a member's data
-    /// directory, if this node has met the member.
+    /// Builds a stable epoch with the number 0, which no cluster of this release has. It stands for the member list of
+    /// an earlier release, or for the settings of a node that has no epoch.
     #[must_use]
-    pub(crate) fn first(cluster_id: u64, topology: &Topology, n: u16, node: impl Fn(&str) -> Option<u128>) -> Epoch {
-        let configs = topology.members().iter().zip(0..=u8::MAX).map(|(member, number)| MemberConfig {
-            name: member.name.clone(),
-            zone: member.zone.clone(),
-            place: topology.token_names()[usize::from(number)].clone(),
-            number,
-            node: node(&member.name).map(format_node_id).unwrap_or_default(),
-            since: 0,
-            had: 0,
-        });
-        let configs: Vec<MemberConfig> = configs.collect();
-        let replication_factor = topology.replication_factor() as u16;
-        let n =
-            if topology.replication_factor() < configs.len() { replication_factor } else { n.max(replication_factor) };
-        let mut list = Configuration { seats: configs, n, virtual_nodes: topology.virtual_nodes() };
-        list.set_zone_replicas(topology.zone_replicas());
+    pub(crate) fn of(cluster_id: u64, list: Configuration) -> Epoch {
         Epoch {
             era: cluster_id,
             number: 0,
@@ -177,7 +204,14 @@ impl Epoch {
             next: None,
             lost: Vec::new(),
             what: String::new(),
+            is_forced: false,
+            history_from_ms: 0,
         }
+    }
+
+    /// True if this stored epoch is the member list of a release up to 0.18.0 (`data_dir::old_members`).
+    pub(crate) fn is_old_list(&self) -> bool {
+        self.number == 0
     }
 
     /// True if the replicas of each zone were chosen in either configuration.
@@ -207,6 +241,13 @@ impl Epoch {
         self.members().find(|config| config.name == name)
     }
 
+    /// Returns the member that has the data directory `node`, whatever its name is. One whose directory is not known is
+    /// found by `name`.
+    pub(crate) fn seat_of(&self, name: &str, node: &str) -> Option<&MemberConfig> {
+        let by_name = || self.member(name).filter(|config| config.node.is_empty());
+        self.members().find(|config| config.node == node).or_else(by_name)
+    }
+
     /// True if a node with a new disk joins under the name of a lost member. The lost member's data directory is then
     /// certainly gone, and can never vote again.
     #[must_use]
@@ -222,7 +263,7 @@ impl Epoch {
             Some(next) => (next.clone(), self.what.clone()),
             None => (self.list.clone(), format!("{CANCEL}{}", self.what)),
         };
-        Epoch { number: self.number + 1, list, next: None, lost: Vec::new(), what, ..*self }
+        Epoch { number: self.number + 1, list, next: None, lost: Vec::new(), what, is_forced: false, ..*self }
     }
 
     /// Records that the named member has stored the previous epoch, so that a later rollback of its data directory can
@@ -235,5 +276,7 @@ impl Epoch {
     }
 }
 
+/// The [`Epoch::what`] of a new cluster.
+pub(crate) const FORM: &str = "form";
 /// The prefix of [`Epoch::what`] for a change that was cancelled.
 pub(crate) const CANCEL: &str = "cancel ";

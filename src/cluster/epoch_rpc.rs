@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
+use super::formation::StartReport;
 use super::vote::{Acceptor, Ballot};
 use crate::base::slices::Slices;
 
@@ -17,6 +18,19 @@ pub(crate) struct EpochRequest {
     pub epoch: Epoch,
     /// The requested operation.
     pub wish: EpochOp,
+    /// True if the sender is deciding how to start, and needs [`NodeReport::start`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_survey: bool,
+}
+
+impl EpochRequest {
+    pub(crate) fn new(epoch: Epoch, wish: EpochOp) -> EpochRequest {
+        EpochRequest { epoch, wish, is_survey: false }
+    }
+
+    pub(crate) fn survey(epoch: Epoch) -> EpochRequest {
+        EpochRequest { epoch, wish: EpochOp::Report, is_survey: true }
+    }
 }
 
 /// The operation that a membership RPC requests.
@@ -43,11 +57,9 @@ pub(crate) struct NodeReport {
     /// The node's epoch, if it is later than the one in the request.
     pub later: Option<Epoch>,
     pub is_member: bool,
-    /// True if the node belongs to no working cluster: it is waiting to join, was removed and is drained, or has never
-    /// met a majority of its member list.
+    /// True if the node belongs to no working cluster: it has no epoch, was removed and is drained, or is an old copy.
     pub is_free: bool,
-    /// True if the node is still bootstrapping or, in epoch 0, has rows to hand over or to send to a member that is
-    /// down.
+    /// True if the node still lacks or owes rows after a change of `-peers` under a release up to 0.18.0.
     pub is_partial: bool,
     /// True if all rows that the node must stream in this epoch are durable on their receivers.
     pub has_handed_over: bool,
@@ -69,4 +81,7 @@ pub(crate) struct NodeReport {
     pub zone: String,
     /// The node's acceptor state, if the request was a vote and the node may vote.
     pub vote: Option<Acceptor<Epoch>>,
+    /// It answers a survey. Release 0.18.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<Box<StartReport>>,
 }

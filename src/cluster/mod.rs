@@ -39,13 +39,13 @@
 //! are replicas; they only decide which replicas are sent requests.
 
 pub(crate) mod anti_entropy;
-pub(crate) mod bootstrap;
 pub(crate) mod cas;
 pub(crate) mod change;
 pub(crate) mod clock;
 pub(crate) mod digest;
 pub(crate) mod epoch;
 pub(crate) mod epoch_rpc;
+pub(crate) mod formation;
 pub(crate) mod hints;
 pub(crate) mod latency;
 pub(crate) mod live_merge;
@@ -55,7 +55,6 @@ pub(crate) mod purge;
 pub(crate) mod quorum;
 pub(crate) mod quorum_tracker;
 pub(crate) mod read;
-pub(crate) mod rebalance;
 pub(crate) mod ring;
 pub(crate) mod scan_plan;
 pub(crate) mod standing;

@@ -47,12 +47,21 @@ pub(crate) struct Placement {
     /// epoch.
     joint: Vec<Rc<[NodeId]>>,
     zones: Zones,
+    /// In a forced epoch, the members that send all their rows. Both rings are then the new one.
+    pub forced_senders: Vec<NodeId>,
 }
 
 impl Placement {
     /// Computes the placement of `epoch`. `id` maps a member's name to its id in this process, and all ids are below
     /// `id_limit`. Fails if a configuration is invalid, or if a slice would have more than [`REPLICAS_MAX`] replicas.
     pub(crate) fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, id_limit: usize) -> Result<Placement, String> {
+        let (forced_senders, epoch) = match epoch.next.as_ref().filter(|_| epoch.is_forced) {
+            Some(next) => {
+                let senders = epoch.voters().map(|member| id(&member.name)).collect();
+                (senders, &Epoch { list: next.clone(), ..epoch.clone() })
+            }
+            None => (Vec::new(), epoch),
+        };
         let ring = |list: &Configuration| {
             let topology = list.topology()?;
             let nodes: Vec<NodeId> = topology.members().iter().map(|member| id(&member.name)).collect();
@@ -65,6 +74,7 @@ impl Placement {
             lost: epoch.lost.iter().map(|name| id(name)).collect(),
             joint: Vec::new(),
             zones: Zones::new(epoch, &id, id_limit),
+            forced_senders,
         };
         if placement.next.is_some() {
             let runs = placement.runs();
@@ -185,16 +195,23 @@ impl Placement {
         all
     }
 
-    /// True if a majority of the slice's old replicas is not lost.
+    /// True if a majority of the slice's old replicas is known, and is not lost.
     #[must_use]
     pub(crate) fn has_old_majority(&self, slice: Slice) -> bool {
         let left = self.ring.replicas(slice).iter().filter(|node| !self.lost.contains(node));
-        2 * left.count() > usize::from(self.ring.replication_factor())
+        self.forced_senders.is_empty() && 2 * left.count() > usize::from(self.ring.replication_factor())
     }
 
     /// Returns the (sender, receiver) pairs that stream the rows of a slice.
     #[must_use]
     pub(crate) fn stream_pairs(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
+        if !self.forced_senders.is_empty() {
+            let is_sender = |from: &&NodeId| !bugs::is_active(Bug::OnlyReplicasSend) || self.is_replica(slice, **from);
+            let pairs_from =
+                |from: &NodeId| self.ring.replicas(slice).iter().map(|to| (*from, *to)).collect::<Vec<_>>();
+            let pairs = self.forced_senders.iter().filter(is_sender).flat_map(pairs_from);
+            return pairs.filter(|(from, to)| from != to).collect();
+        }
         let mut roles = self.replica_roles(slice);
         self.align_by_zone(&mut roles);
         let mut all = pairs_for(&roles, usize::from(self.ring.replication_factor()));

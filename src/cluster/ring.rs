@@ -148,12 +148,6 @@ impl Topology {
         Ok(self)
     }
 
-    /// Returns the topology of a single node that is this member.
-    pub(crate) fn only(&self, node: NodeId) -> Topology {
-        Topology::new(vec![self.members[node.index()].clone()], 1, 1)
-            .expect("one member of a valid list is a valid list")
-    }
-
     /// Returns the members, sorted by name.
     #[must_use]
     pub(crate) fn members(&self) -> &[Member] {

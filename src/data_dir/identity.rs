@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!                                  without a group separator    with one
-//! before any membership vote                   1                    3
+//! before the first epoch                       1                    3
 //! afterwards; `EPOCH` must exist               2                    4
 //! ```
 //!
@@ -221,7 +221,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<NodeFiles, DirError> {
     Ok(NodeFiles { identity, problems: problems.collect() })
 }
 
-/// True if `NODE` says that the directory has taken part in a membership change.
+/// True if `NODE` says that the directory has an epoch, or has voted on one.
 pub(crate) fn has_voted(dir: &Path) -> bool {
     super::read_checksummed(&dir.join(FILES[0])).ok().flatten().as_ref().is_some_and(NodeFields::has_voted)
 }

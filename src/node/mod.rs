@@ -257,7 +257,7 @@ fn shared_config(config: &NodeConfig) -> SharedConfig {
 }
 
 async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Announce) -> Result<(), error::NodeError> {
-    let clock_floor = load_cluster_state(rt, &mut router.core, &mut router.reconfig, &config.store.dir).await?;
+    let clock_floor = load_cluster_state(rt, &mut router.core, &mut router.reconfig, &config.store).await?;
     let mut found = open_shards(rt, &mut router.core, &mut router.repair, &config.store, clock_floor).await?;
     if rt.core() == 0 {
         update_backup_gauges(rt, &config.store.dir, &router.core.shards.counters).await;
@@ -273,9 +273,8 @@ async fn serve(rt: &Rt, router: &mut Router, config: NodeConfig, announce: Annou
         event_loop::start::persist_startup_state(&mut router.core, &router.reconfig, &found).await?;
         event_loop::start::load_purge_state(rt, &mut router.core, &found).await?;
         clock_bound::wait_for_wall_clock(rt, clock_floor).await;
-        let has_rows = found.may_have_rows(config.shards);
         let clock = trusted_time::load(&router.core.shards, found.newest).await;
-        broadcast(rt, &mut router.core.shards.port, || MsgKind::Listen { has_rows, clock: Box::new(clock.clone()) });
+        broadcast(rt, &mut router.core.shards.port, || MsgKind::Listen { clock: Box::new(clock.clone()) });
         router.core.trusted_time.start(&router.core.shards, clock);
     }
     let net = rt.net(&config.listen).map_err(error::NodeError::Listen)?;

@@ -55,7 +55,7 @@ use self::prefix_client::Workload;
 use self::recorder::Recorder;
 use self::scenarios::secret_rotation::SecretRotation;
 use self::scenarios::selection::Scenarios;
-use self::scenarios::{backup, changed_settings, full_cluster, large_data, mirrors, overload, restore};
+use self::scenarios::{backup, full_cluster, large_data, mirrors, overload, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -98,9 +98,6 @@ pub(crate) fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     }
     let mut report =
         run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())?;
-    if changed_settings::is_selected(seed) {
-        changed_settings::run(&plan)?;
-    }
     if full_cluster::is_selected(seed) {
         full_cluster::run(&plan)?;
     }
@@ -180,6 +177,10 @@ fn run_phases(
     recorder: &Rc<Recorder>,
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
+    if plan.initial_members() == 1 && plan.nodes > 1 {
+        cluster.let_grow(1);
+        until_all_serve(cluster)?;
+    }
     advance(cluster, CONNECT_WAIT)?;
     recorder.stable_members.replace((1..=plan.initial_members()).collect());
     recorder.members.replace((1..=plan.initial_members()).collect());

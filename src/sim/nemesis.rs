@@ -30,7 +30,6 @@ pub(super) struct Nemesis {
     skew_ms_max: i64,
     /// The only node that may terminate or have disk faults, or `None` if any node may.
     victim: Option<u16>,
-    has_operator: bool,
     pause_ms: u64,
     next_at: Instant,
 }
@@ -47,7 +46,6 @@ impl Nemesis {
             skew_ms_max: plan.skew_ms_max(),
             victim: plan.victim,
             pause_ms: plan.fault_ms,
-            has_operator: plan.changes.is_some(),
             next_at: Instant::default(),
         }
     }
@@ -168,10 +166,10 @@ impl Nemesis {
             FaultAction::LoseDisk => {
                 // Losing a second disk could lose rows that only these two nodes had.
                 self.allowed.retain(|action| *action != FaultAction::LoseDisk);
-                if self.has_operator && self.rng.u8(..3) == 0 {
+                if self.rng.u8(..3) == 0 {
                     cluster.isolate_as_lost(node)
                 } else {
-                    cluster.lose_disk(node)
+                    cluster.wipe(node)
                 }
                 recorder.count(|counts| counts.new_disks += 1);
             }

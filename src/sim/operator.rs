@@ -46,7 +46,7 @@ pub(super) struct Operator {
     recorder: Rc<Recorder>,
     /// For each node: the UUID of its disk, and the raw and decoded content of its epoch file.
     disks: BTreeMap<u16, (u128, Vec<u8>, EpochFile)>,
-    /// All decided epochs by number. The first is derived from the nodes' flags.
+    /// All decided epochs by number. The number 0 stands for the nodes' flags.
     epochs: BTreeMap<u64, Epoch>,
     /// For each epoch, the most bytes that one node has recorded as streamed.
     streamed_bytes: BTreeMap<u64, u64>,
@@ -136,6 +136,7 @@ impl Operator {
             }
             Some(_) => {}
             None => self.recorder.count(|counts| match (epoch.next.is_some(), epoch.what.starts_with(CANCEL)) {
+                _ if epoch.number == 1 => {}
                 (true, _) => {}
                 (false, true) => counts.cancelled += 1,
                 (false, false) => counts.changes += 1,

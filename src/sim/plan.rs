@@ -193,10 +193,15 @@ impl Plan {
         plan.with_damage(&mut rng).with_disturbance(&mut rng).with_rolling().with_compression().with_changes()
     }
 
-    /// Adds membership changes to a third of the clusters without a victim. It uses a separate generator.
+    /// Adds membership changes to a third of the clusters without a victim, and to all that lose a disk. It uses a
+    /// separate generator.
     fn with_changes(self) -> Plan {
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6d6f_7665);
-        if self.nodes > 1 && self.victim.is_none() && rng.u8(..3) == 0 { self.changing(&mut rng) } else { self }
+        if self.nodes > 1 && self.victim.is_none() && (rng.u8(..3) == 0 || self.faults.new_disk) {
+            self.changing(&mut rng)
+        } else {
+            self
+        }
     }
 
     /// Returns the same plan with membership changes.

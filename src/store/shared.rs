@@ -342,7 +342,7 @@ impl Shared {
     /// on this node.
     pub(crate) fn start_cleanup(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
-        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices, true));
+        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices));
     }
 
     /// The log that the operator reads.

@@ -21,9 +21,14 @@ impl Generation {
         Generation(self.0.wrapping_add(1))
     }
 
+    #[must_use]
+    pub(crate) fn is_of_same_counter(self, other: Generation) -> bool {
+        self.0 >> 32 == other.0 >> 32
+    }
+
     /// True if both generations are of the same counter, and this one is later.
     #[must_use]
     pub(crate) fn is_after(self, other: Generation) -> bool {
-        self.0 >> 32 == other.0 >> 32 && self.0 > other.0
+        self.is_of_same_counter(other) && self.0 > other.0
     }
 }

@@ -14,8 +14,8 @@
 //! X-KV-Nonce: 51ee..   16 hex digits, random       X-KV-Secret: yes
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
-//! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 15      protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Dialler: 0      the initiator's core        X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 15      protocol version, in both
 //!
 //! X-KV-Call: yes    in a request, instead of X-KV-Dialler: the connection carries one membership RPC
 //! X-KV-Epoch: 5     in both, from epoch 1 on: the sender's epoch
@@ -65,9 +65,6 @@ const UPGRADE_ADVICE: &str = "upgrade all members to 0.18.0 first, or stop all n
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub(crate) const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
-/// The suffix of a topology refusal if the refusing node has met more than half of the members with its own member
-/// list.
-pub(crate) const MAJORITY_LIST_SUFFIX: &str = "; most members have had this list";
 
 /// What a node says about itself in a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,8 +124,6 @@ pub(crate) struct HelloResponse<'a> {
     pub shards: u16,
     /// The responder's proof. It is present if and only if the responder has a secret.
     pub proof: Option<Mac>,
-    /// True if the responder has accepted the initiator's data directory in place of an earlier one.
-    pub is_replacement: bool,
 }
 
 /// The error that a head is not a valid handshake. A responder replies 400, or 426 if `field` is `Upgrade`. An
@@ -273,9 +268,6 @@ impl<'a> HelloResponse<'a> {
         if let Some(mac) = self.proof {
             put_field(&mut head, PROOF, hex::encode(mac));
         }
-        if self.is_replacement {
-            put_field(&mut head, REPLACED, "yes");
-        }
         head.push_str("\r\n");
         head.into_bytes()
     }
@@ -297,7 +289,6 @@ impl<'a> HelloResponse<'a> {
             cores: count_of(CORES, fields.require(CORES)?, u16::MAX)?,
             shards: count_of(SHARDS, fields.require(SHARDS)?, SHARDS_MAX)?,
             proof,
-            is_replacement: fields.flag(REPLACED)?,
         })
     }
 
@@ -406,7 +397,6 @@ const CORES: &str = "X-KV-Cores";
 const SHARDS: &str = "X-KV-Shards";
 /// Names the core that opened the connection.
 const DIALLER: &str = "X-KV-Dialler";
-const REPLACED: &str = "X-KV-Replaced";
 /// Names the sender's protocol version.
 pub(crate) const SPEAKS: &str = "X-KV-Speaks";
 const CALL: &str = "X-KV-Call";
@@ -417,9 +407,9 @@ const GROUPS: &str = "X-KV-Groups";
 const PROOF: &str = "X-KV-Proof";
 
 /// The fields that must not occur more than once.
-const SINGLE: [&str; 19] = [
-    FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF, DIALLER, REPLACED, SPEAKS, CALL,
-    EPOCH, HEARD, PURGED, GROUPS,
+const SINGLE: [&str; 18] = [
+    FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF, DIALLER, SPEAKS, CALL, EPOCH, HEARD,
+    PURGED, GROUPS,
 ];
 const SHOWN_BYTES_MAX: usize = 200;
 

@@ -83,7 +83,7 @@ fn backups_restore_the_same_cluster_or_one_of_another_size() {
 }
 
 #[test]
-fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
+fn a_restored_member_is_refused_until_it_replaces_itself_and_then_catches_up() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();
     let dir = scratch.path();
@@ -99,10 +99,7 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
     cluster.start_node(2);
     wait_for_health(cluster.node(0), 503, "mismatch");
     assert_eq!(cluster.get(2, "load0").0, 503);
-    for at in 0..2 {
-        cluster.stop(at);
-        cluster.start_node_with(at, &["-accept-member", &third]);
-    }
+    cluster.node(0).run(&format!("cluster replace {third} -force")).exits(0);
     wait_until("up to date", || {
         let found = get(cluster.node(2), "/scan?end=load1&r=1").1;
         (found == "{\"load0\":\"new\"}\n").then_some(()).ok_or(found)

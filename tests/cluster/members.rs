@@ -79,7 +79,7 @@ fn a_cluster_grows_and_shrinks_and_no_request_fails() {
         wait_for_health(cluster.node(3), 503, "not_member");
         cluster.assert_command(0, "add @3", 0, "plan: @3 is sent ");
         cluster.assert_all_keys(&[0, 1, 2, 3]);
-        cluster.assert_command(3, "add @4", 0, "epoch 4: done after ");
+        cluster.assert_command(3, "add @4", 0, "epoch 5: done after ");
         cluster.assert_command(4, "set n=5", 0, "done after ");
         cluster.wait_for_status(2, "5 members, 5 copies of each key, W=3 R=3");
         cluster.assert_all_keys(&[0, 1, 2, 3, 4]);
@@ -107,8 +107,8 @@ fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
         cluster.start_node_with(2, &SLOW_STREAMING);
         cluster.start_node(3);
         cluster.wait_until_healthy(&[0, 1, 2]);
-        cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
-        cluster.assert_command(1, "remove @1", 1, "epoch 1 is moving: replace @2 @3");
+        cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 2: moving.");
+        cluster.assert_command(1, "remove @1", 1, "epoch 2 is moving: replace @2 @3");
         // The node that was given the order, and the comer.
         for at in [0, 3] {
             cluster.kill(at);
@@ -119,7 +119,7 @@ fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
         cluster.kill(2);
         cluster.wait_for_status(1, "@2 is down");
         cluster.start_node(2);
-        cluster.wait_for_status(3, "epoch 2: 3 members");
+        cluster.wait_for_status(3, "epoch 3: 3 members");
         cluster.assert_all_keys(&[0, 1, 3]);
     });
 }
@@ -138,15 +138,6 @@ fn lost_disks_and_lost_hosts_are_replaced() {
         cluster.assert_command(0, "replace @1 @3", 1, "@1 is down and may have writes that no other has");
         cluster.assert_command(0, "replace @1 @3 -lost", 0, "done after ");
         cluster.assert_all_keys(&[0, 2, 3]);
-        // As before there were orders.
-        cluster.kill_and_wipe(3);
-        cluster.start_node(3);
-        for at in [0, 2] {
-            cluster.kill(at);
-            cluster.start_node_with(at, &[("KVSTORE_ACCEPT_MEMBER", &cluster.name(3))]);
-        }
-        cluster.wait_for_status(3, "epoch 6: 3 members");
-        cluster.assert_all_keys(&[0, 2, 3]);
     });
 }
 
@@ -156,9 +147,9 @@ fn a_membership_change_is_cancelled_and_a_node_requests_to_join() {
     cluster.start_node(3);
     cluster.assert_command(0, "add @3 -dry-run", 0, "plan: @3 is sent ");
     cluster.assert_command(0, "cancel", 1, "nothing moves");
-    cluster.assert_command(0, "add @3 -detach", 0, "epoch 1: moving.");
+    cluster.assert_command(0, "add @3 -detach", 0, "epoch 2: moving.");
     cluster.wait_for_status(1, "moving: add @3");
-    cluster.assert_command(1, "cancel", 0, "epoch 2: \"add @3\" is cancelled");
+    cluster.assert_command(1, "cancel", 0, "epoch 3: \"add @3\" is cancelled");
     wait_for_health(cluster.node(3), 503, "not_member");
     cluster.assert_all_keys(&[0, 1, 2]);
     cluster.start_node_with(4, &[("KVSTORE_JOIN", "auto")]);
@@ -186,7 +177,7 @@ fn impossible_changes_are_refused_with_a_reason_and_have_no_effect() {
     cluster.kill(1);
     cluster.kill(2);
     cluster.assert_command(0, "set n=2", 1, "nothing was changed: 1 of 3 members answer");
-    cluster.wait_for_status(0, "epoch 0: 3 members, 3 copies");
+    cluster.wait_for_status(0, "epoch 1: 3 members, 3 copies");
 }
 
 #[test]
@@ -242,7 +233,7 @@ fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
 
 #[test]
 #[ignore = "long run"]
-fn backups_start_only_with_the_members_that_they_were_made_with() {
+fn backups_start_with_the_members_that_they_were_made_with() {
     let mut cluster = SixNodes::start(&[]);
     cluster.start_node(3);
     cluster.assert_command(0, "replace @2 @3", 0, "done after ");
@@ -253,12 +244,8 @@ fn backups_start_only_with_the_members_that_they_were_made_with() {
     for at in members {
         cluster.restore(at);
     }
-    let text = cluster.startup_error(0);
-    assert!(text.contains("a backup of a cluster with other members: "), "{text}");
-    let peers = members.map(|at| cluster.name(at)).join(",");
-    for at in members {
-        cluster.start_node_with(at, &[("KVSTORE_PEERS", &peers)]);
-    }
+    members.into_iter().for_each(|at| cluster.start_node(at));
+    wait_for_log(cluster.node(0), "the members of the restored backup apply, not -peers");
     cluster.assert_all_keys(&members);
 }
 
@@ -267,8 +254,8 @@ fn backups_start_only_with_the_members_that_they_were_made_with() {
 fn a_member_that_has_voted_does_not_start_without_its_acceptor_state() {
     let mut cluster = SixNodes::start(&[]);
     cluster.assert_command(0, "set virtual-nodes=16", 0, "plan: no rows move");
-    cluster.wait_for_status(2, "epoch 2: ");
-    assert!(get(cluster.node(2), "/metrics").1.contains("\"epoch\":2"));
+    cluster.wait_for_status(2, "epoch 3: ");
+    assert!(get(cluster.node(2), "/metrics").1.contains("\"epoch\":3"));
     cluster.kill(2);
     std::fs::remove_file(cluster.data(2).join("EPOCH")).expect("it has one");
     let text = cluster.startup_error(2);

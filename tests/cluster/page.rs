@@ -414,7 +414,7 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     cluster.start_node(3);
     browser.open(cluster.node(3).port, "/ui");
     wait_for_element_text(browser, "#sentence", "waits to be taken in: kvstore cluster add");
-    cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 2: moving.");
     browser.open(cluster.node(1).port, "/ui");
     wait_for_element_text(browser, "#sentence", "The members are changing (replace ");
     wait_for_element_text(browser, "#change", &format!("Still handing over: {}", cluster.name(2)));

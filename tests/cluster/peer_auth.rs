@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Node, scratch};
-use crate::three_nodes::{form_cluster, get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log};
+use crate::three_nodes::{
+    form_cluster, get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log, wait_until,
+};
 
 /// Answers every connection to a port with the same bytes, for as long as the test runs.
 fn server(port: u16, answer: &'static [u8]) {
@@ -91,13 +93,20 @@ struct NodeSpec<'a> {
     settings: &'a [(&'a str, &'a str)],
 }
 
+/// Checks that a new node forms no cluster, and names the node on `port` as the reason.
+fn assert_waits_for(node: &Node, port: u16) {
+    wait_for_health(node, 503, "mismatch");
+    wait_until("refused with the reason", || {
+        let (status, text) = get(node, "/get?key=k&r=1");
+        assert_eq!(status, 503, "{text}");
+        text.contains(&peer_list(&[port])).then_some(()).ok_or(text)
+    });
+}
+
 /// Checks that two new nodes form no cluster.
 fn assert_both_wait(nodes: &[Node; 2]) {
-    for (node, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
-        wait_for_health(node, 503, "mismatch");
-        let (status, text) = get(node, "/get?key=k&r=1");
-        assert!(status == 503 && text.contains(&peer_list(&[other.port])), "{text}");
-    }
+    assert_waits_for(&nodes[0], nodes[1].port);
+    assert_waits_for(&nodes[1], nodes[0].port);
 }
 
 /// Checks that no data goes from either node to the other.
@@ -130,7 +139,8 @@ fn a_peer_with_another_member_list_is_rejected() {
     let other = format!("localhost:{b}");
     wait_for_log(&nodes[0], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
     wait_for_log(&nodes[1], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
-    assert_both_wait(&nodes);
+    assert_waits_for(&nodes[0], b);
+    assert_waits_for(&nodes[1], c);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, command, output};
-use crate::three_nodes::{SHORT_TIMEOUT, get, put, wait_for_health, wait_for_log, wait_until};
+use crate::three_nodes::{SHORT_TIMEOUT, get, put, wait_until};
 
 /// A node keeps tombstones this long, although `GC_GRACE` is shorter.
 const GRACE: Duration = Duration::from_secs(5);
@@ -147,17 +147,12 @@ fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
     wait_until_purged(six_members.node(0));
     six_members.restore(2);
     six_members.start_node(2);
-    let name = six_members.name(2);
-    for at in 0..2 {
-        six_members.kill(at);
-        six_members.start_node_with(at, &[("KVSTORE_ACCEPT_MEMBER", &name)]);
-    }
-    wait_for_log(six_members.node(2), "neither serves nor sends its rows");
-    wait_for_health(six_members.node(2), 503, "not_member");
+    six_members.assert_command(0, "replace @2 -force", 1, "empty -dir");
     let (status, text) = get(six_members.node(2), "/kv/m:deleted?r=1");
-    assert!(status == 503 && text.contains("empty -dir"), "{text}");
+    assert_eq!(status, 503, "{text}");
     six_members.kill_and_wipe(2);
     six_members.start_node(2);
+    six_members.assert_command(0, "replace @2", 0, "done after ");
     six_members.assert_all_keys(&[0, 1, 2]);
     wait_until("refilled", || has_purged(six_members.node(2)).then_some(()).ok_or_else(String::new));
 }

@@ -69,7 +69,7 @@ fn run_steps(networks: &mut Networks) {
             networks.start_node(3, &SETTINGS);
         }
         start_change_with_faults(networks, step);
-        let stable = format!("epoch {}: {} members", 2 * done + 2, step.members.len());
+        let stable = format!("epoch {}: {} members", 2 * done + 3, step.members.len());
         step.members.iter().for_each(|at| wait_for_status(networks, *at, &stable));
         members = step.members;
         wait_until_healthy(networks, members);

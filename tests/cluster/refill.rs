@@ -72,10 +72,10 @@ fn refill_with_crashes(cluster: &mut SixNodes) {
     cluster.kill(RECEIVER);
     cluster.start_node(RECEIVER);
     wait_for_metric(cluster, RECEIVER, "pulled_bytes", |bytes| bytes > 0);
-    assert_eq!(metric(cluster, SENDER, "epoch"), 1);
+    assert_eq!(metric(cluster, SENDER, "epoch"), 2);
     cluster.kill(SENDER);
     cluster.start_node(SENDER);
-    wait_for_metric(cluster, RECEIVER, "epoch", |epoch| epoch == 2);
+    wait_for_metric(cluster, RECEIVER, "epoch", |epoch| epoch == 3);
 }
 
 #[test]

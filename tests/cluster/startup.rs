@@ -196,14 +196,18 @@ fn a_single_node_grows_to_three_in_any_order() {
 
 #[test]
 #[ignore = "long run"]
-fn a_typo_in_the_peers_is_cured_by_a_restart() {
+fn a_typo_in_the_peers_is_cured_by_a_restart_and_harmless_to_a_member() {
     let dir = scratch();
     let [a, b, c, typo] = ports();
     let start = |port| start_with_others(dir.path(), port, [a, b, c]);
     let mut nodes = start_each(&[b, c], start);
     for has_formed in [false, true] {
         let mistyped = start_with_others(dir.path(), a, [a, b, typo]);
-        assert_eq!(get(&mistyped, "/get?key=k&r=1").0, 503);
+        if has_formed {
+            assert_all_serve(std::slice::from_ref(&mistyped));
+        } else {
+            assert_eq!(get(&mistyped, "/get?key=k&r=1").0, 503);
+        }
         assert!(mistyped.stop().success());
         nodes.push(start(a));
         if !has_formed {
@@ -216,24 +220,28 @@ fn a_typo_in_the_peers_is_cured_by_a_restart() {
 }
 
 #[test]
-fn a_member_starts_neither_alone_nor_with_other_members_unless_it_reforms() {
+fn a_member_keeps_its_members_whatever_its_settings_and_runs_alone_only_after_a_reform() {
     let dir = scratch();
     let [a, b, c, d] = ports();
     let nodes = form_cluster(dir.path(), &[a, b, c], &[]);
     put(&nodes[0], "/put?consistency=all", "k", "v");
     let cwd = nodes[0].cwd.clone();
     nodes.into_iter().for_each(|node| assert!(node.stop().success()));
-    let members_file = || std::fs::read(cwd.join("data/MEMBERS")).expect("it has met the others");
-    let before = members_file();
-    for (listed, n) in [(&[][..], "3"), (&[a, b], "3"), (&[a, b, c, d], "3"), (&[a, b, c], "2")] {
+    let stored = || std::fs::read(cwd.join("data/EPOCH")).expect("it has met the others");
+    let before = stored();
+    let printed = Node::try_start(&cwd, a, &[], &[]).err().expect("it does not start");
+    assert!(printed.contains(&peer_list(&[c])) && printed.contains("with kvstore cluster"), "{printed}");
+    for (listed, n) in [(&[a, b][..], "3"), (&[a, b, c, d], "3"), (&[a, b, c], "1")] {
         let settings = [("KVSTORE_PEERS", &*peer_list(listed)), ("CLUSTER_REPLICATION_FACTOR", n)];
-        let printed = Node::try_start(&cwd, a, &settings, &[]).err().expect("it does not start");
-        assert!(printed.contains(&peer_list(&[c])) && printed.contains("with kvstore cluster"), "{printed}");
-        assert_eq!(members_file(), before);
+        let member = start_member(dir.path(), "node1", a, &settings, &[]);
+        wait_for_log(&member, "epoch 1 counts, not the flags");
+        assert_eq!(get(&member, "/get?key=k").0, 503);
+        assert!(member.stop().success());
+        assert_eq!(stored(), before);
     }
     for flags in [&["-reform"][..], &[]] {
         let survivor = start_member(dir.path(), "node1", a, &[], flags);
-        assert_eq!(get(&survivor, "/get?key=k"), (200, "v".to_owned()));
+        assert_all_serve(std::slice::from_ref(&survivor));
         assert!(survivor.stop().success());
     }
 }

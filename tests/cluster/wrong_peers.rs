@@ -9,31 +9,21 @@ use crate::three_nodes::{get, peer_list, ports, start_each, start_member, wait_f
 const KEYS: usize = 1000;
 
 /// Starts a member in the folder that is named after its port.
-fn start(dir: &Path, port: u16, peers: &[u16], more: &[&str]) -> Node {
-    start_member(dir, &port.to_string(), port, &[], &[&["-cores", "1", "-peers", &peer_list(peers)], more].concat())
+fn start(dir: &Path, port: u16, peers: &[u16]) -> Node {
+    start_member(dir, &port.to_string(), port, &[], &["-cores", "1", "-peers", &peer_list(peers)])
 }
 
 /// Starts all members with the right list, and waits until their rows have moved.
 fn start_all(dir: &Path, members: &[u16]) -> Vec<Node> {
-    let nodes = start_each(members, |port| start(dir, port, members, &[]));
-    wait_for_hand_over(&nodes);
-    nodes
-}
-
-fn wait_for_hand_over(nodes: &[Node]) {
-    for node in nodes {
+    let nodes = start_each(members, |port| start(dir, port, members));
+    for node in &nodes {
         wait_for_health(node, 200, "ok");
-        wait_until("handed over", || {
-            let metrics = get(node, "/metrics").1;
-            metrics.contains("\"dirty_slices\":0").then_some(()).ok_or(metrics)
+        wait_until("calm", || {
+            let text = node.run("cluster").text();
+            text.contains("nothing moves").then_some(()).ok_or(text)
         });
     }
-    for node in nodes {
-        wait_until("complete", || {
-            let (status, text) = get(node, "/scan?consistency=all&limit=1");
-            (status == 200).then_some(()).ok_or(text)
-        });
-    }
+    nodes
 }
 
 fn fill(dir: &Path, port: u16) {
@@ -57,7 +47,7 @@ fn a_node_that_grows_to_five_keeps_its_keys_although_the_ports_were_mistyped() {
     fill(dir, first);
     assert!(alone.stop().success());
     let mistyped = [&[first][..], &ports::<4>()].concat();
-    assert!(start(dir, first, &mistyped, &[]).stop().success());
+    assert!(start(dir, first, &mistyped).stop().success());
 
     let _nodes = start_all(dir, &members);
     assert_eq!(export(dir, &first.to_string()).len(), KEYS);
@@ -81,7 +71,7 @@ fn a_restore_keeps_its_keys_although_its_first_start_had_the_old_addresses() {
     for (old_port, port) in old.into_iter().zip(new) {
         command(dir).run(&format!("restore b {port}/data -member localhost:{old_port}")).exits(0);
     }
-    for node in start_each(&new, |port| start(dir, port, &old, &["-reform"])) {
+    for node in start_each(&new, |port| start(dir, port, &old)) {
         assert!(node.stop().success());
     }
     let _nodes = start_all(dir, &new);
@@ -97,10 +87,10 @@ fn a_member_whose_name_was_mistyped_on_a_majority_returns_with_its_directory() {
     let nodes = start_all(dir, &[a, b, c]);
     fill(dir, a);
     nodes.into_iter().for_each(|node| assert!(node.stop().success()));
-    let nodes = start_each(&[a, b], |port| start(dir, port, &[a, b, typo], &[]));
+    let nodes = start_each(&[a, b], |port| start(dir, port, &[a, b, typo]));
     for node in &nodes {
-        let (status, text) = get(node, "/get?key=k0001");
-        assert!(status == 503 && text.contains(&format!("waits for localhost:{typo}")), "{text}");
+        wait_for_health(node, 200, "degraded");
+        assert_eq!(get(node, "/get?key=k0001"), (200, "v".to_owned()));
     }
     drop(nodes);
     let _nodes = start_all(dir, &[a, b, c]);

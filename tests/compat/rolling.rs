@@ -19,6 +19,7 @@ use crate::nodes::{Nodes, deref_to_nodes};
 use crate::process::{Node, command, command_of, has_io_uring, has_room_for_history, scratch};
 use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, wait_until};
 
+mod first_vote;
 mod groups;
 mod refill;
 mod refusal;

@@ -331,16 +331,19 @@ fn members(dir: &Path, replication_factor: &str) -> [Node; 3] {
     members_with(dir, ("CLUSTER_REPLICATION_FACTOR", replication_factor))
 }
 
-fn members_with(dir: &Path, setting: (&str, &str)) -> [Node; 3] {
+fn member(dir: &Path, at: usize, setting: (&str, &str)) -> Node {
     let peers = peer_list(&PORTS);
     let own = [("KVSTORE_PEERS", peers.as_str()), setting];
     let settings = [&SETTINGS[..], &own].concat();
-    let nodes = [0, 1, 2].map(|at| {
-        let cwd = dir.join((at + 1).to_string());
-        match Node::try_start(&cwd, PORTS[at], &settings, &["-cores", "1"]) {
-            Ok(node) => node,
-            Err(text) => panic!("node {at} does not start:\n{text}"),
-        }
+    let started = Node::try_start(&dir.join((at + 1).to_string()), PORTS[at], &settings, &["-cores", "1"]);
+    started.unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
+}
+
+fn members_with(dir: &Path, setting: (&str, &str)) -> [Node; 3] {
+    // Side by side, because each waits some seconds for the members that do not answer.
+    let nodes = std::thread::scope(|scope| {
+        let starts = [0, 1, 2].map(|at| scope.spawn(move || member(dir, at, setting)));
+        starts.map(|start| start.join().expect("it starts"))
     });
     for node in &nodes {
         wait_for_health(node, 200, "ok");
@@ -434,7 +437,7 @@ fn three_nodes_that_have_purged_tombstones() {
     });
 }
 
-/// `RESTORED` has the N that the cluster had decided, which counts instead of the setting.
+/// The backups have the N that the cluster had decided, which counts instead of the setting.
 #[test]
 #[ignore = "long run"]
 fn three_nodes_that_were_restored() {

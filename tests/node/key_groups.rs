@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::node::reshard::expect;
 use crate::process::{Node, free_port, scratch};
+use crate::three_nodes::wait_for_health;
 
 const KEYS: &str = "-keys 200 -key-format u{seq:02}::{item:1}";
 
@@ -93,7 +94,9 @@ fn a_separator_that_looks_like_a_comment_never_vanishes() {
 fn a_joining_node_stores_the_separator_of_its_cluster() {
     let dirs = [scratch(), scratch()];
     let [old, new] = dirs.each_ref().map(|dir| dir.path());
-    let member = start_filled(old, &["-reform"]);
+    start_filled(old, &[]).kill();
+    let member = Node::start(old, &[], &["-join"]);
+    wait_for_health(&member, 200, "ok");
     let joiner = Node::start(new, &[], &["-join"]);
     expect(old, &format!("cluster add -url localhost:{} localhost:{}", member.port, joiner.port), 0, "");
     expect(new, &format!("backup -to kept localhost:{}", joiner.port), 0, "");

@@ -1,7 +1,6 @@
 //! Pure. What replicas and coordinators share about the earlier rows of keys (docs/internals/history.md).
 
 pub(crate) mod key_times;
-pub(crate) mod list_change;
 pub(crate) mod read_time;
 pub(crate) mod retention;
 #[cfg(test)]

@@ -5,11 +5,7 @@ use std::path::Path;
 
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::majority;
-use crate::cluster::ring::Ring;
-use crate::data_dir::epoch_file;
-use crate::data_dir::epoch_file::EpochFile;
-use crate::data_dir::members_file::member_list::MemberList;
-use crate::data_dir::read_checksummed;
+use crate::data_dir::member_list::MemberList;
 
 /// The coverage that the given directories of one cluster have together.
 pub(in crate::cli) struct Coverage {
@@ -50,26 +46,16 @@ impl Coverage {
     }
 
     fn of_dir(dir: &Path) -> Result<Option<Coverage>, String> {
-        let Some(mut list) = MemberList::read(dir)? else {
+        let Some(list) = MemberList::read(dir)? else {
             return Ok(None);
         };
-        let stored_epoch: Option<EpochFile> = read_checksummed(&dir.join(epoch_file::FILE))?;
-        let mut is_lost = false;
-        if let Some(epoch) = stored_epoch.and_then(|stored_epoch| stored_epoch.epoch) {
-            // During a membership change, the members of the old configuration still hold all their rows.
-            list.topology = epoch.list.topology()?;
-            is_lost = epoch.lost.contains(&list.me);
-        }
-        let me = list.topology.find(&list.me).filter(|_| !is_lost);
-        let ring = Ring::new(&list.topology);
-        let is_replica = |slice: &Slice| me.is_some_and(|me| ring.is_replica(*slice, me));
-        let replicated: Slices = Slice::all().filter(is_replica).collect();
+        let replicated = list.replicated();
         let mut slices = replicated.clone();
         slices.subtract(&list.missing);
         Ok(Some(Coverage {
             members: list.names().into_iter().collect(),
-            present: me.map(|_| (list.me, slices)).into_iter().collect(),
-            replication_factor: ring.replication_factor(),
+            replication_factor: list.topology.replication_factor() as u16,
+            present: list.me.map(|me| (me, slices)).into_iter().collect(),
             replicated,
         }))
     }

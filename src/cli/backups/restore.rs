@@ -15,7 +15,6 @@ use std::str::FromStr;
 use super::{
     check_listed_files, describe_nested, first_damage, has_served, io_failure, read_set, start_command, stream,
 };
-use crate::base::checksummed;
 use crate::base::slices::Slices;
 use crate::cli::args::{ArgError, Command, Help, SINGLE_VALUED, usage_error, usual_error};
 use crate::cli::client::progress::Progress;
@@ -23,15 +22,14 @@ use crate::cli::offline::damage_report;
 use crate::cli::offline::offline_dir::{LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit};
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, print_to, write_output};
+use crate::cluster::formation::MemberCopy;
 use crate::cluster::ring::ring_name;
-use crate::data_dir::backup::label::{
-    BackupLabel, LABEL, RESTORED, RecordedReplication, Restored, amend_label, read_label,
-};
+use crate::data_dir::backup::label::{BackupLabel, LABEL, RecordedReplication, amend_label, read_label};
 use crate::data_dir::backup::set::{BackupSet, MemberBackup};
+use crate::data_dir::epoch_file::{self, EpochFile};
 use crate::data_dir::identity;
 use crate::data_dir::incomplete::{INCOMPLETE, RESTORE};
-use crate::data_dir::members_file;
-use crate::data_dir::members_file::member_list::MemberList;
+use crate::data_dir::member_list::MemberList;
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
 
@@ -112,11 +110,9 @@ fn restore(options: &Restore) -> Result<(), StartError> {
     let Source { dir, label, entry, missing_member } = source;
     let reported = entry.as_ref().and_then(|entry| entry.replication);
     let replication = label.replication.or(reported.map(|in_force| RecordedReplication { in_force, chosen: None }));
-    let decided = list.as_ref().filter(|list| list.is_decided);
-    let restored = decided.map(|list| Restored::new(&list.topology.fields(), replication));
-    match list.as_ref().filter(|_| missing_member.is_some()) {
-        Some(list) => install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?,
-        None => install(&dir, &label, restored.as_ref(), options)?,
+    match list.as_ref().and_then(|list| list.backup.clone()).filter(|_| missing_member.is_some()) {
+        Some(left_out) => install_empty(left_out, data_dir).map_err(io_failure(data_dir))?,
+        None => install(&dir, &label, options)?,
     }
     options.report_result(&label, missing_member.as_deref());
     let may_have_stale_rows = |list: &MemberList| list.topology.replication_factor() < list.topology.members().len();
@@ -310,7 +306,9 @@ fn list_for(name: &str, dir: &Path, damaged: impl Fn(&str) -> StartError) -> Res
     let identity = identity::inspect(dir).map_err(with_failure_exit)?.identity;
     let partitioner = identity.ok_or_else(|| damaged("it has no intact file NODE"))?.partitioner;
     let group_separator = partitioner.has_groups().then_some(partitioner);
-    Ok(MemberList { me: name.to_owned(), group_separator, ..list })
+    let copy = list.backup.clone().ok_or_else(|| damaged("it has no list of members"))?;
+    let left_out = MemberCopy { name: name.to_owned(), is_left_out: true, owes_rows: false, group_separator, ..copy };
+    Ok(MemberList { me: Some(name.to_owned()), backup: Some(left_out), ..list })
 }
 
 impl Source {
@@ -375,16 +373,11 @@ impl Target {
 }
 
 /// Copies a verified backup into DATA_DIR.
-fn install(
-    source: &Path,
-    label: &BackupLabel,
-    restored: Option<&Restored>,
-    options: &Restore,
-) -> Result<(), StartError> {
+fn install(source: &Path, label: &BackupLabel, options: &Restore) -> Result<(), StartError> {
     let dir = &options.data_dir;
     let failure = io_failure(dir);
     let mut entries: Vec<&str> = label.files.iter().filter_map(|(path, _)| path.split('/').next()).collect();
-    entries.extend([LABEL].into_iter().chain(restored.map(|_| RESTORED)));
+    entries.push(LABEL);
     entries.sort_unstable();
     entries.dedup();
     let write = || -> io::Result<()> {
@@ -392,9 +385,6 @@ fn install(
         copy_files(source, label, options)?;
         if options.keeps_stale {
             amend_label(dir, |label| label.unsent = Some(Box::new(Slices::ALL)))?;
-        }
-        if let Some(restored) = restored {
-            blocking_fs::replace_small(&dir.join(RESTORED), &checksummed::encode(restored))?;
         }
         for path in entries.iter().map(|name| dir.join(name)) {
             tree::chown_like(&path, dir)?;
@@ -416,18 +406,13 @@ fn install(
     })
 }
 
-/// Prepares DATA_DIR for a member that the backup has left out. It gets the configuration, and a record that it lacks
-/// all rows, so that it answers no read before the others have filled it.
-fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> io::Result<()> {
-    let restored = restored.map(|restored| (RESTORED, checksummed::encode(restored)));
+/// Prepares DATA_DIR for a member that the backup has left out, so that it takes its place when the others start.
+fn install_empty(left_out: MemberCopy, dir: &Path) -> io::Result<()> {
     remove_earlier_attempt(dir)?;
-    for (name, content) in restored.into_iter().chain([(members_file::FILE, list.encode_empty())]) {
-        let path = dir.join(name);
-        blocking_fs::replace_small(&path, &content)?;
-        tree::chown_like(&path, dir)?;
-        tree::sync(&path)?;
-    }
-    Ok(())
+    let path = dir.join(epoch_file::FILE);
+    blocking_fs::replace_small(&path, &EpochFile::of_copy(left_out, Slices::NONE).encode())?;
+    tree::chown_like(&path, dir)?;
+    tree::sync(&path)
 }
 
 /// Removes the files of an interrupted restore, except for its markers. Files with other names are kept, because they
@@ -445,7 +430,7 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     }
     // `copy_files` writes `BACKUP` first, so that file lists everything else that may have been written.
     let listed = read_label(dir).ok().flatten().map(|label| label.files).unwrap_or_default();
-    let mut paths = listed.iter().map(|(path, _)| &**path).chain([members_file::FILE, RESTORED, LABEL]);
+    let mut paths = listed.iter().map(|(path, _)| &**path).chain([epoch_file::FILE, LABEL]);
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }
 

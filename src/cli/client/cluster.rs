@@ -48,10 +48,8 @@ impl Command for Cluster {
                 "kvstore cluster [flags] remove NAME..",
                 "remove members, after they have streamed their rows to the others",
             ),
-            (
-                "kvstore cluster [flags] replace NAME [NEW]",
-                "refill a member that has an empty disk, or replace it with NEW",
-            ),
+            ("kvstore cluster [flags] replace NAME[,NAME..]", "refill members that have empty disks"),
+            ("kvstore cluster [flags] replace NAME NEW", "replace a member with the node NEW"),
             (
                 "kvstore cluster [flags] set NAME=VALUE..",
                 "change n=5, replicas=east:3,west:3, virtual-nodes=128 or zone:HOST:PORT=east",
@@ -369,7 +367,7 @@ fn table(cluster: &Value) -> String {
     let mut out = match (cluster["not_member"].is_string(), text(&cluster["me"]).is_empty()) {
         (true, _) => return format!("{}\n", text(&cluster["not_member"])),
         (_, true) => {
-            return "this node runs alone; to add others, start it with -join, and -peers naming itself\n".to_owned();
+            return "this node runs alone; to add others, restart it with -join and no -peers\n".to_owned();
         }
         _ => format!(
             "epoch {}: {}, {} of each key{zones}, {quorums}, {} virtual nodes; {activity}\n",

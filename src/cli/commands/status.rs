@@ -240,7 +240,8 @@ impl NodeReport {
 
     /// Classifies the node. If `ready` is true, only its readiness counts, and the state of its peers is ignored.
     fn classify(&self, ready: bool) -> Health {
-        let serves = self.ready["status"] == "ready";
+        // A member that is being filled serves, and a health check must not have it restarted.
+        let serves = self.ready["status"] == "ready" || ready && self.is_filling();
         // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
         let is_healthy =
             self.status() == "ok" && self.count("dirty_slices") == Some(0) && self.restore_warning.is_none();
@@ -256,11 +257,16 @@ impl NodeReport {
     /// Like [`NodeReport::classify`], but with `-wait` a healthy node must also be warm and without hints.
     fn classify_for(&self, options: &Status) -> Health {
         let has_hints = !options.ready && self.count("hint_bytes") > Some(0);
-        let is_catching_up = has_hints || self.count("cache_warming_bytes") > Some(0);
+        let is_catching_up = has_hints || self.count("cache_warming_bytes") > Some(0) || self.is_filling();
         match self.classify(options.ready) {
             Health::Healthy if options.wait.is_some() && is_catching_up => Health::Degraded,
             health => health,
         }
+    }
+
+    /// True if the node is not ready only because it is being filled.
+    fn is_filling(&self) -> bool {
+        self.ready["reasons"] == json!(["filling"])
     }
 
     fn count(&self, name: &str) -> Option<u64> {

@@ -47,12 +47,12 @@ pub(crate) struct MemberSetup {
 }
 
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
-/// `has_voted` is true if the data directory has taken part in a membership change, in which case the flags need not
-/// list the current members.
-pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<MemberSetup, StartError> {
+/// `has_members` is true if the data directory records its members, in which case the flags need not list the current
+/// ones.
+pub(crate) fn validate_member(settings: &Settings, has_members: bool) -> Result<MemberSetup, StartError> {
     let (mut names, own_name) = members(settings)?;
     let membership_settings = membership_settings(settings, &own_name)?;
-    let may_grow = has_voted || settings.reform || settings.join != Join::No;
+    let may_grow = has_members || settings.reform || settings.join != Join::No;
     check_exposure(settings, names.len() + usize::from(may_grow))?;
     let zones = zones(settings, &names, may_grow)?;
     if membership_settings.waits {
@@ -64,7 +64,7 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
     let quorum_max = if may_grow { configured } else { replication_factor };
     check_quorums(settings, quorum_max, members)?;
     let replication = replication(settings, replication_factor, members);
-    let is_provisional = membership_settings.waits || has_voted && !settings.reform;
+    let is_provisional = membership_settings.waits || has_members && !settings.reform;
     let is_alone = members == 1 && !may_grow;
     let has_zone = !is_alone && zones.contains_key(&own_name);
     check_default_level(settings, has_zone || is_provisional)?;
@@ -88,7 +88,6 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Me
         },
         gc_grace: settings.gc_grace,
         secrets: secret(settings)?.map(|secret| Latest::new(secret.into())),
-        accept: accepted(settings, &topology, me, has_voted)?,
         reconfig: membership_settings,
         topology,
     };
@@ -110,14 +109,7 @@ fn replication(settings: &Settings, replication_factor: u32, members: u32) -> Re
 
 /// Returns the messages for the log of a member that starts.
 fn notes(settings: &Settings, topology: &Topology) -> Vec<String> {
-    let accepts = settings.accept_member.iter().map(|name| {
-        format!(
-            "{name} is accepted with any data directory and is sent its missing data; after any change by kvstore \
-             cluster, this runs replace {name} -force; remove -accept-member before the next start"
-        )
-    });
-    let notes = imbalance_note(topology).into_iter().chain(accepts);
-    notes.chain(overridden_quorums_note(settings)).collect()
+    imbalance_note(topology).into_iter().chain(overridden_quorums_note(settings)).collect()
 }
 
 /// Returns the message that W or R is set in vain, if `CLUSTER_CONSISTENCY` is set too.
@@ -149,7 +141,7 @@ fn build_topology(
 }
 
 /// Returns the sorted ring names of all members, without duplicates, and the ring name of this node.
-fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
+pub(in crate::cli) fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
     let mut names: Vec<String> = settings.peers.iter().map(|peer| ring_name(peer)).collect();
     let listed = settings.peers.iter().find(|peer| is_self(settings, peer));
     let own_name = match (&settings.advertise, listed) {
@@ -199,7 +191,7 @@ fn membership_settings(settings: &Settings, own_name: &str) -> Result<ReconfigOp
         replication_factor: settings.replication_factor.min(REPLICAS_MAX as u32) as u16,
         waits,
         asks: if waits && settings.join == Join::Asks { peers } else { Vec::new() },
-        accept: ring_names(&settings.accept_member),
+        has_peers: !settings.peers.is_empty(),
         reforms: settings.reform,
         move_rate: settings.move_rate,
     })
@@ -287,26 +279,6 @@ fn zones(settings: &Settings, names: &[String], may_grow: bool) -> Result<BTreeM
         }
     }
     Ok(zones)
-}
-
-/// Resolves `-accept-member` to the members that are accepted with a new data directory. This node cannot be one of
-/// them.
-fn accepted(settings: &Settings, topology: &Topology, me: NodeId, has_voted: bool) -> Result<Vec<NodeId>, StartError> {
-    let is_listed = |name: &&String| !has_voted || topology.find(&ring_name(name)).is_some();
-    let names = settings.accept_member.iter().filter(is_listed);
-    let nodes = names.map(|name| {
-        let found = topology.find(&ring_name(name)).filter(|node| *node != me);
-        found.ok_or_else(|| {
-            StartError::new(
-                format!(
-                    "KVSTORE_ACCEPT_MEMBER ({}): {name} is not another member of this cluster",
-                    settings.source("KVSTORE_ACCEPT_MEMBER")
-                ),
-                "name a member as it appears in -peers, and not this node itself",
-            )
-        })
-    });
-    nodes.collect()
 }
 
 fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {

@@ -8,10 +8,9 @@ use crate::base::limits::SHARDS_MAX;
 use crate::cli::config::Settings;
 use crate::cli::config::paths::{check_input_path, check_output_path};
 use crate::cli::{StartError, backups};
-use crate::data_dir::backup::label::RESTORED;
+use crate::data_dir::epoch_file;
 use crate::data_dir::hint_folders::folder_in_use;
 use crate::data_dir::identity::{self, NodeFiles, NodeIdentity};
-use crate::data_dir::members_file;
 use crate::data_dir::purge_file;
 use crate::rt::linux::DirLock;
 use crate::rt::{Rt, blocking_fs, linux};
@@ -29,7 +28,7 @@ const EMPTY_NAME: &str = "the name of a directory is empty";
 pub(in crate::cli) const LOST_AND_FOUND: &str = "lost+found";
 
 /// The newest format of the metadata files that this program can read.
-const FORMAT: u32 = members_file::FORMAT;
+const FORMAT: u32 = epoch_file::FORMAT;
 
 /// A data directory that is held so that no node can use it while this value exists.
 pub(in crate::cli) struct OfflineDir {
@@ -70,7 +69,7 @@ impl OfflineDir {
         for (path, why) in problems {
             offline_dir.record_damage(&path, why);
         }
-        for name in ["MEMBERS", "CLOCK", "EPOCH", purge_file::FILE, RESTORED] {
+        for name in ["MEMBERS", "CLOCK", "EPOCH", purge_file::FILE] {
             let path = dir.join(name);
             match blocking_fs::read_small(&path) {
                 Ok(None) => {}

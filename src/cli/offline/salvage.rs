@@ -22,9 +22,11 @@ use crate::cli::args::{Command, Help, usage_error};
 use crate::cli::backups::io_failure;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, print_to};
+use crate::data_dir::epoch_file;
 use crate::data_dir::hint_row::hint_format;
 use crate::data_dir::identity::{self, NodeIdentity};
 use crate::data_dir::incomplete::SALVAGE;
+use crate::data_dir::member_list::MemberList;
 use crate::data_dir::purge_file;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux};
@@ -119,6 +121,7 @@ fn salvage(
         write_losses(&dir, &new, &copied.losses)?;
     }
     copy_purge_file(&dir, &new)?;
+    record_member(&dir, &new)?;
     identity::write(&new, copied.identity, wall_ms()).map_err(with_failure_exit)?;
     SALVAGE.unmark(&new).map_err(io_failure(&new))?;
     let new = escape(&new.display().to_string());
@@ -211,6 +214,14 @@ fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
     match blocking_fs::read_small(&dir.join(purge_file::FILE)) {
         Ok(Some(bytes)) if purge_file::decode(&bytes).is_ok() => write(&new.join(purge_file::FILE), &bytes),
         _ => Ok(()),
+    }
+}
+
+/// Records which member the copy is of, if the directory still says that, so that it cannot serve as a single node.
+fn record_member(dir: &Path, new: &Path) -> Result<(), StartError> {
+    match MemberList::read(dir).ok().flatten().and_then(|list| list.for_copy()) {
+        Some(stored) => write(&new.join(epoch_file::FILE), &stored.encode()),
+        None => Ok(()),
     }
 }
 

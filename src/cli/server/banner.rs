@@ -31,9 +31,14 @@ pub(crate) struct Facts<'a> {
 
 /// Returns the first part of the banner, which is printed before the shards are opened.
 ///
-/// `has_voted` is true if the data directory has taken part in a membership change, after which the stored replicas per
+/// `has_members` is true if the data directory records its members, so that the stored replicas per
 /// zone apply instead of the setting.
-pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_voted: bool, facts: &Facts<'_>) -> String {
+pub(crate) fn starting_on(
+    backend: Option<Backend>,
+    settings: &Settings,
+    has_members: bool,
+    facts: &Facts<'_>,
+) -> String {
     let mut text = format!("{RULE}\n kv-store Starting...\n{RULE}\n");
     let replication = &facts.replication;
     for (name, value) in [
@@ -60,7 +65,7 @@ pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_vot
         text.push_str(&format!("{:<18}{members} members\n", "Cluster:"));
     }
     if let Some(replicas) = &settings.zone_replicas
-        && (!has_voted || settings.reform)
+        && (!has_members || settings.reform)
     {
         text.push_str(&format!("{:<18}{replicas}\n", "Zone Replicas:"));
     }

@@ -7,10 +7,9 @@ use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
 use crate::data_dir::backup::label::read_label;
-use crate::data_dir::epoch_file;
 use crate::data_dir::identity::{self, NodeIdentity, OpenedIdentity};
+use crate::data_dir::member_list::MemberList;
 use crate::rt::threaded::wall_ms;
-use crate::rt::tree;
 
 /// Reads or creates the identity. Without `-shards`, a new directory gets a shard for each of the `cores`.
 pub(super) fn open_identity(settings: &Settings, cores: usize) -> Result<OpenedIdentity, StartError> {
@@ -47,9 +46,11 @@ pub(in crate::cli) fn check_separator(settings: &Settings, stored: Partitioner) 
     Err(StartError::new(error, hint).caused_by_settings())
 }
 
-/// True if the directory has taken part in a membership change.
-pub(super) fn has_voted(dir: &Path) -> bool {
-    identity::has_voted(dir) || tree::exists(&dir.join(epoch_file::FILE))
+/// True if the directory records its members, because it has an epoch or is the backup of one of several.
+pub(super) fn has_members(dir: &Path) -> bool {
+    // A damaged file is reported when the node opens it.
+    let backup = MemberList::read(dir).ok().flatten().and_then(|list| list.backup);
+    identity::has_voted(dir) || backup.is_some_and(|backup| backup.list.seats.len() > 1)
 }
 
 /// If the directory was restored from a backup, returns a log message that names the backup.

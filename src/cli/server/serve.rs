@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::identity::{describe_origin, has_voted, open_identity};
+use super::identity::{describe_origin, has_members, open_identity};
 use super::log::Log;
 use super::reload::{Reloaded, Reloader};
 use super::retained::Retained;
@@ -65,7 +65,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 /// Runs a node until it is asked to stop. `warnings` are written to its log at startup.
 pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let dir = Path::new(&settings.dir);
-    let mut setup = cluster::validate_member(settings, has_voted(dir)).map_err(StartError::caused_by_settings)?;
+    let mut setup = cluster::validate_member(settings, has_members(dir)).map_err(StartError::caused_by_settings)?;
     let reloader = Reloader::new(settings, setup.cluster.as_mut())?;
     linux::prepare_process();
     if settings.io_backend == Some(Backend::IoUring) {
@@ -232,7 +232,7 @@ fn run(
     log.plain(banner::starting_on(
         Some(cores.backend),
         settings,
-        has_voted(dir),
+        has_members(dir),
         &banner::Facts {
             replication: setup.replication,
             shards: identity.shards,
@@ -428,17 +428,9 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
         NodeError::LostVotes(_) => {
             "keep this directory; only if the other members serve without this node, start it with a new, empty -dir, then: kvstore cluster replace with its name"
         }
-        NodeError::OtherMembers(_) => {
-            "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have"
-        }
-        NodeError::EditedList(_) => {
-            "start it with its earlier -peers, N, zones and virtual nodes, and change those with kvstore cluster; if \
-             members are lost for good, or backups are restored at other addresses, start once with -reform, giving \
-             up the keys that only omitted members have"
-        }
-        NodeError::OutdatedRows(_) => {
-            "start all members with their earlier settings, then make the change with kvstore cluster set, add or \
-             remove; or start once with -reform, which accepts that risk"
+        NodeError::MemberAlone(_) => {
+            "start it with those -peers, or with -join and no -peers, and change the members with kvstore cluster; if \
+             the others are lost for good, start once with -reform, giving up the keys that only they have"
         }
         NodeError::Listen(_) => {
             "use addresses of this machine for -listen, and check the limit of open files (ulimit -n)"

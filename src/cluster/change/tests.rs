@@ -14,7 +14,8 @@ fn node(name: &str) -> u128 {
 /// Returns a stable cluster of three members with 12 GB each, and the node `d:1`, which is waiting to join.
 fn stable_cluster() -> (Epoch, NodeReports) {
     let members = ["a:1", "b:1", "c:1"].map(|name| Member { name: name.to_owned(), zone: String::new() });
-    let epoch = Epoch::first(7, &Topology::new(members.into(), 3, 10).unwrap(), 3, |name| Some(node(name)));
+    let epoch =
+        Epoch::of(7, Configuration::of(&Topology::new(members.into(), 3, 10).unwrap(), 3, |name| Some(node(name))));
     let report = |name: &str| {
         let is_member = name != "d:1";
         let data_bytes = u64::from(is_member) * 12 * GB;
@@ -98,7 +99,7 @@ fn force_is_advised_only_for_a_directory_that_it_would_admit() {
     for (era, identity, is_admitted) in [(7, 1, true), (8, 1, false), (7, node("a:1"), false)] {
         let cluster = with("c:1", |report| {
             report.node = format_node_id(identity);
-            report.era = era;
+            (report.era, report.number) = (era, 1);
             report.is_member = false;
             report.is_free = true;
         });
@@ -177,10 +178,7 @@ fn a_member_that_was_never_met_prevents_a_change() {
     let mut cluster = without(&["c:1"]);
     cluster.0.list.seats[2].node.clear();
     let refusal = planned(&cluster, ADD).unwrap_err().to_string();
-    assert!(
-        refusal.contains("c:1 cannot be reached (it does not answer)") && refusal.contains("mistyped"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("c:1 has never been met") && refusal.contains("mistyped"), "{refusal}");
 }
 
 #[test]

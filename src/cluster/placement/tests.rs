@@ -15,7 +15,7 @@ fn configuration(names: &[usize], n: u16) -> Configuration {
 
 fn joint_placement(old: Configuration, new: Configuration, lost: &[usize]) -> Result<Placement, String> {
     let lost = lost.iter().map(|name| format!("n{name}")).collect();
-    let epoch = Epoch { era: 0, number: 1, list: old, next: Some(new), lost, what: String::new(), last_number: 0 };
+    let epoch = Epoch { number: 1, next: Some(new), lost, ..Epoch::of(0, old) };
     Placement::new(&epoch, |name| NodeId(name[1..].parse().unwrap()), 8)
 }
 

@@ -6,11 +6,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::label::{BackupLabel, FORMAT, LABEL, RESTORED, RecordedReplication, Restored};
+use super::label::{BackupLabel, FORMAT, LABEL, RecordedReplication};
 use super::{BackupName, FOLDER};
 use crate::base::checksummed;
 use crate::base::limits::BACKUPS_MAX;
-use crate::base::slices::Slices;
 use crate::data_dir::identity;
 use crate::http::BACKUP_BUSY_TEXT;
 use crate::rt::Rt;
@@ -86,8 +85,6 @@ pub(crate) struct BackupPlan {
     /// The node's name in its cluster; `None` for a single node.
     pub member: Option<String>,
     pub replication: Option<RecordedReplication>,
-    /// The slices that the cores had yet to hand over.
-    pub unsent: Box<Slices>,
     /// True if there is no other member.
     pub is_whole_store: bool,
     /// Names and contents of the files beside `shards/`. `BACKUP` lists them, so every download and restore has them.
@@ -170,11 +167,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Res
     let dir = plan.name.path_in(data_dir);
     let mut files = shard_files(rt, &dir, plan.shards).await?;
     for (name, content) in &plan.metadata_files {
-        let content = match *name {
-            "MEMBERS" => inherit_decision(rt, data_dir, content).await?,
-            _ => content.clone(),
-        };
-        rt.replace(&dir.join(name), &content).await?;
+        rt.replace(&dir.join(name), content).await?;
         files.push(((*name).to_owned(), content.len() as u64));
     }
     let label = BackupLabel {
@@ -184,7 +177,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Res
         replication: plan.replication,
         began_ms: plan.began_ms,
         missing: Vec::new(),
-        unsent: plan.member.is_some().then(|| plan.unsent.clone()),
+        unsent: plan.member.is_some().then(Box::default),
         files,
     };
     rt.replace(&dir.join(LABEL), &checksummed::encode(&label)).await?;
@@ -212,22 +205,6 @@ pub(crate) async fn shard_files(rt: &Rt, dir: &Path, shards: u16) -> io::Result<
         files.push((path, bytes));
     }
     Ok(files)
-}
-
-/// Returns the `MEMBERS` of a backup, marked as decided if its list is the one in this node's `RESTORED`. A restored
-/// cluster has not voted yet, and its own backups must override the flags all the same.
-async fn inherit_decision(rt: &Rt, data_dir: &Path, members: &[u8]) -> Result<Vec<u8>, BackupError> {
-    if !has(rt, data_dir, RESTORED).await? {
-        return Ok(members.to_vec());
-    }
-    let path = data_dir.join(RESTORED);
-    let bytes = rt.read_file(&path).await?;
-    let restored = Restored::decode(&bytes).map_err(|bad| corrupt_file(&path, &bad))?;
-    let mut fields: serde_json::Value = checksummed::decode(members, u32::MAX).expect("this process has encoded it");
-    if restored.matches(fields["topology"].as_str().unwrap_or_default()) {
-        fields["decided"] = true.into();
-    }
-    Ok(checksummed::encode(&fields))
 }
 
 /// Removes a backup, whether or not it is complete.

@@ -1,4 +1,4 @@
-//! The files `BACKUP`, which describes the backup of one member, and `RESTORED`, which a restore derives from it.
+//! The file `BACKUP`, which describes the backup of one member.
 
 use std::io;
 use std::path::Path;
@@ -15,9 +15,7 @@ use crate::rt::blocking_fs;
 
 /// The file that describes a backup.
 pub(crate) const LABEL: &str = "BACKUP";
-/// The file with the configuration that a restored member uses instead of its flags.
-pub(crate) const RESTORED: &str = "RESTORED";
-/// The newest format of `BACKUP` and of `RESTORED`.
+/// The newest format of `BACKUP`.
 pub(super) const FORMAT: u32 = 1;
 
 /// The content of `BACKUP`.
@@ -37,8 +35,8 @@ pub(crate) struct BackupLabel {
     /// The members that `kvstore backup -allow-down` has left out. The command adds them after the download.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// The slices that the member no longer replicated, but had yet to hand over. It is `None` for a single node, and
-    /// in backups made before 0.13.0.
+    /// The slices that the member no longer replicated, and whose rows count nevertheless: a release up to 0.18.0 had
+    /// yet to hand them over, or `-keep-stale` has asked for them. It is `None` for a single node, and before 0.13.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsent: Option<Box<Slices>>,
 }
@@ -48,9 +46,8 @@ pub(crate) struct BackupLabel {
 pub(crate) struct Origin {
     pub name: String,
     pub began_ms: u64,
-    /// The members that the backup has left out.
     #[serde(default, skip_serializing)]
-    pub missing: Vec<String>,
+    pub replication: Option<RecordedReplication>,
     /// The slices that the member had yet to hand over.
     #[serde(default, skip_serializing)]
     pub unsent: Option<Box<Slices>>,
@@ -84,18 +81,6 @@ impl RecordedReplication {
     }
 }
 
-/// The content of `RESTORED`: what the cluster had decided when the backup was made.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Restored {
-    format: u32,
-    /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
-    topology: String,
-    /// The token names, as in `MEMBERS`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    places: String,
-    pub replication: Option<RecordedReplication>,
-}
-
 impl BackupLabel {
     pub(crate) fn decode(bytes: &[u8]) -> Result<BackupLabel, checksummed::InvalidFile> {
         checksummed::decode(bytes, FORMAT)
@@ -103,30 +88,13 @@ impl BackupLabel {
 }
 
 impl Origin {
+    /// Reads `BACKUP`, if the directory has an intact one.
+    pub(crate) fn read(dir: &Path) -> Option<Origin> {
+        read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX, FORMAT).ok().flatten()
+    }
+
     /// Decodes the content of `BACKUP`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Origin, checksummed::InvalidFile> {
-        checksummed::decode(bytes, FORMAT)
-    }
-}
-
-impl Restored {
-    /// Records the topology whose text is `fields`.
-    pub(crate) fn new(fields: &str, replication: Option<RecordedReplication>) -> Restored {
-        let (topology, places) = fields.split_once(";places=").unwrap_or((fields, ""));
-        Restored { format: FORMAT, topology: topology.to_owned(), places: places.to_owned(), replication }
-    }
-
-    /// Returns the text of the recorded topology.
-    pub(crate) fn fields(&self) -> String {
-        if self.places.is_empty() { self.topology.clone() } else { format!("{};places={}", self.topology, self.places) }
-    }
-
-    /// True if the topology whose text is `fields` differs from the recorded one at most in its token names.
-    pub(crate) fn matches(&self, fields: &str) -> bool {
-        self.topology == Restored::new(fields, None).topology
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Restored, checksummed::InvalidFile> {
         checksummed::decode(bytes, FORMAT)
     }
 }

@@ -21,13 +21,12 @@ use super::downloads::Downloads;
 use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::slab::Slab;
-use crate::base::slices::Slices;
 use crate::data_dir::backup::archive::Archive;
 use crate::data_dir::backup::folder;
 use crate::data_dir::backup::folder::{BackupError, BackupPlan};
 use crate::data_dir::backup::label::{RecordedReplication, Replication};
 use crate::data_dir::backup::{BackupName, is_download};
-use crate::data_dir::members_file;
+use crate::data_dir::epoch_file;
 use crate::data_dir::purge_file;
 use crate::node::core::Core;
 use crate::node::core::outbox::Handover;
@@ -46,8 +45,6 @@ pub(crate) struct Backups {
     hold_steps: Slab<PendingHoldStep>,
     /// The steps of holds that this core has taken, with their results, until its transactions have followed.
     own_steps: Slab<(ReplyTo, BackupResult)>,
-    /// The slices that this core had yet to hand over when the current holds began.
-    unsent_at_hold: Box<Slices>,
     /// Only core 0 uses this. It shares it with the tasks that list the backups.
     downloads: Rc<RefCell<Downloads>>,
 }
@@ -83,7 +80,6 @@ impl Backups {
             holds: Holds::default(),
             hold_steps: Slab::new(),
             own_steps: Slab::new(),
-            unsent_at_hold: Box::default(),
             downloads: Rc::default(),
         }
     }
@@ -92,8 +88,8 @@ impl Backups {
         self.job.is_some() || self.hold_steps.len() > 0
     }
 
-    /// Executes a backup request on this core. `unsent` has the slices that the core has yet to hand over.
-    pub(crate) fn execute(&mut self, core: &mut Core, reply_to: ReplyTo, request: BackupRequest, unsent: Slices) {
+    /// Executes a backup request on this core.
+    pub(crate) fn execute(&mut self, core: &mut Core, reply_to: ReplyTo, request: BackupRequest) {
         if matches!(request, BackupRequest::Create(_) | BackupRequest::Remove(_)) && self.job.is_some() {
             return reply_backup(core, reply_to, Err(BackupError::Busy));
         }
@@ -118,14 +114,9 @@ impl Backups {
                 next_chunk(rt, Archive::open(rt, name.path_in(data_dir), part).await?).await
             }),
             BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| next_chunk(rt, rest).await),
-            BackupRequest::Checkpoint(dir, node_uuid) => {
-                checkpoint_shards(core, reply_to, dir, node_uuid, self.unsent_slices(core, unsent))
-            }
+            BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid),
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
-            BackupRequest::HoldOnCore(holder, step) => {
-                self.unsent_at_hold = self.unsent_slices(core, unsent);
-                self.hold_on_core(core, reply_to, holder, step);
-            }
+            BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
             BackupRequest::Report(_, DownloadState::Damaged) => {
                 for to in 0..core.shards.owners.cores() {
                     send(core, to, ReplyTo::Discard, BackupRequest::VerifyTables);
@@ -210,15 +201,6 @@ impl Backups {
         reply_backup(core, reply_to, result);
     }
 
-    /// Returns the slices whose rows may be in no backup but this node's. A hand-over that ends during a hold counts,
-    /// because the receiver may have made its backup before.
-    fn unsent_slices(&self, core: &Core, unsent: Slices) -> Box<Slices> {
-        if self.holds.until().is_some_and(|until| core.shards.rt.now() < until) {
-            return self.unsent_at_hold.clone();
-        }
-        Box::new(unsent)
-    }
-
     /// Handles one core's result for the step of a hold with this ticket.
     pub(crate) fn on_core_held(&mut self, core: &mut Core, ticket: u64, result: BackupResult) {
         let Some(pending) = self.hold_steps.get_mut(ticket) else {
@@ -242,10 +224,7 @@ impl Backups {
         let Some(job) = self.job.take() else {
             return;
         };
-        let BackupJob { client, mut step } = *job;
-        if let (BackupStep::Checkpointing(plan, ..), Ok(BackupReply::Checkpointed(unsent))) = (&mut step, &result) {
-            plan.unsent.union(unsent);
-        }
+        let BackupJob { client, step } = *job;
         match (step, result) {
             (BackupStep::Preparing(plan), Ok(_)) if plan.is_whole_store => {
                 self.hold(core, AdminTicket::Backup.into(), &Holder::Node, HoldStep::Begin);
@@ -318,13 +297,12 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
         shards: core.shards.owners.shards(),
         began_ms: rt.wall_ms(),
         member: None,
-        unsent: Box::default(),
         is_whole_store: true,
         replication: None,
         metadata_files: Vec::new(),
     };
     if let Some(cluster) = &core.cluster {
-        let (member, members) = cluster.members.for_backup(&cluster.peers).map_err(BackupError::Failed)?;
+        let (member, stored) = cluster.members.for_backup(&cluster.peers).map_err(BackupError::Failed)?;
         let n = cluster.peers.member_table.epoch.list.n;
         // A backup records W and R but no level. Majorities of all replicas come closest to `local_quorum`.
         let level = match cluster.members.default_level {
@@ -341,7 +319,7 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
         plan.member = Some(member);
         plan.is_whole_store = cluster.peers.member_table.epoch.members().count() == 1;
         plan.replication = Some(RecordedReplication { in_force: Replication { n, w, r }, chosen: Some(chosen) });
-        plan.metadata_files.push((members_file::FILE, members));
+        plan.metadata_files.push((epoch_file::FILE, stored.encode()));
         let watermarks = cluster.purging.state().stored.for_backup();
         let file = watermarks.map(|watermarks| (purge_file::FILE, purge_file::encode(watermarks)));
         plan.metadata_files.extend(file);
@@ -349,7 +327,7 @@ fn plan_backup(core: &Core, name: BackupName) -> Result<BackupPlan, BackupError>
     Ok(plan)
 }
 
-fn checkpoint_shards(core: &Core, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128, unsent: Box<Slices>) {
+fn checkpoint_shards(core: &Core, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128) {
     let closed = core.shards.closed().next().map(|(_, failed)| failed.why);
     let stores: Vec<_> = core.shards.open().map(|(_, store)| Rc::clone(store)).collect();
     spawn_task(core, reply_to, async move |_, _| {
@@ -359,7 +337,7 @@ fn checkpoint_shards(core: &Core, reply_to: ReplyTo, dir: PathBuf, node_uuid: u1
         for store in stores {
             store.checkpoint(&dir, node_uuid).await?;
         }
-        Ok(BackupReply::Checkpointed(unsent))
+        Ok(BackupReply::Checkpointed)
     });
 }
 

@@ -18,6 +18,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::SLICES;
 use crate::base::time::Instant;
 use crate::cluster::epoch::MemberConfig;
+use crate::cluster::formation::Role;
 use crate::cluster::latency::LatencyReport;
 use crate::cluster::placement::Placement;
 use crate::node::core::{ClusterState, Core};
@@ -25,7 +26,7 @@ use crate::node::messages::address::{AdminTag, AdminTicket, ReplyTo, RequestTag}
 use crate::node::messages::mesh::Reply;
 use crate::node::messages::status::NodeStatus;
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::peer::membership::member_table::{MemberTable, Role};
+use crate::node::peer::membership::member_table::MemberTable;
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
@@ -118,7 +119,7 @@ impl ClusterStatusQuery {
         } else {
             Rc::new(member_table.placement())
         };
-        let is_me = |node| node == config.me && member_table.own_member().is_some();
+        let is_me = |node| node == config.me && member_table.role.has_links();
         let report_of = |node| {
             if is_me(node) {
                 Some((Duration::ZERO, &self.local))

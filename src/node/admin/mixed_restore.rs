@@ -1,7 +1,6 @@
 //! Pure. Detects a cluster whose members were restored from different backups.
 //!
-//! Members that are restored together accept each other, because a backup knows no identities. A member that is
-//! restored into a live cluster is refused until an operator accepts it as a replacement, and does not count here.
+//! A member that has replaced another one in a live cluster does not count here.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +10,7 @@ use crate::node::messages::status::RestoreReport;
 
 /// Returns a warning if the named members were restored together, but not from one backup.
 pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
-    let is_accepted = |name: &str| reports.iter().any(|(_, report)| report.accepted.contains(name));
-    let together = reports.iter().filter(|(name, _)| !is_accepted(name));
-    let mut together: Vec<_> = together.map(|(name, report)| (*name, &report.backup)).collect();
+    let mut together: Vec<_> = reports.iter().map(|(name, report)| (*name, &report.backup)).collect();
     together.sort_by_key(|(_, backup)| backup.began_ms);
     // Backups that were made node by node may each have a name of their own.
     let names: BTreeSet<&str> = together.iter().map(|(_, backup)| &*backup.name).collect();
@@ -41,7 +38,7 @@ mod tests {
         [0, 1, 2].map(|at| {
             let name = names[at].to_owned();
             let began_ms = at as u64 * minutes * 60_000;
-            let backup = Origin { name, began_ms, missing: Vec::new(), unsent: None };
+            let backup = Origin { name, began_ms, replication: None, unsent: None };
             let accepted = BTreeSet::new();
             (["a", "b", "c"][at], RestoreReport { backup, accepted })
         })
@@ -58,12 +55,5 @@ mod tests {
         ] {
             assert_eq!(warning(&reports(names, minutes)).is_some(), is_mixed, "{names:?}");
         }
-    }
-
-    #[test]
-    fn an_accepted_replacement_may_have_another_backup() {
-        let mut reports = reports(["monday", "monday", "tuesday"], 0);
-        reports[0].1.accepted.insert("c".to_owned());
-        assert_eq!(warning(&reports), None);
     }
 }

@@ -127,7 +127,7 @@ impl StatusCollector {
                     .members
                     .origin
                     .clone()
-                    .map(|backup| RestoreReport { backup, accepted: cluster.members.known_members.replaced.clone() }),
+                    .map(|backup| RestoreReport { backup, accepted: Default::default() }),
                 consistency: describe_consistency(&cluster.members),
                 view: cluster.members.view(&cluster.peers),
                 purge_report: cluster.purging.report(&cluster.members),

@@ -25,6 +25,7 @@ pub(super) fn in_force(at_start: &SettingsReport, cluster: Option<&ClusterState>
             zones.push(format!("{}={}", member.name, member.zone));
         }
     }
+    let is_decided = list.topology().is_ok_and(|list| list != cluster.members.config.topology);
     let replicas = list.zone_replicas().ok().flatten().map(|replicas| replicas.to_string());
     for (name, value) in [
         ("KVSTORE_PEERS", names.join(",")),
@@ -34,7 +35,7 @@ pub(super) fn in_force(at_start: &SettingsReport, cluster: Option<&ClusterState>
         ("CLUSTER_REPLICATION_FACTOR", list.replication_factor().to_string()),
         ("CLUSTER_VIRTUAL_NODES", list.virtual_nodes.to_string()),
     ] {
-        if epoch.number > 0 {
+        if is_decided {
             report.set(name, value, SettingSource::Vote);
         } else if !cluster.members.config.reconfig.waits {
             report.set_effective(name, value);

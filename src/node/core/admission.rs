@@ -53,20 +53,20 @@ impl Admission<'_> {
     /// Returns R for a read that asks for `level`.
     #[inline(always)]
     pub(crate) fn read_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
-        self.required_replicas(level, self.default_quorum(false)?)
+        self.checked(self.required_replicas(level, self.default_quorum(false)?)?, false)
     }
 
     /// Returns W for a plain write that asks for `level`.
     #[inline(always)]
     pub(crate) fn write_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
-        self.required_replicas(level, self.default_quorum(true)?)
+        self.checked(self.required_replicas(level, self.default_quorum(true)?)?, true)
     }
 
     /// Returns R for a read of the past, which is a majority unless `level` asks for more.
     pub(crate) fn past_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
         let level = if level == ConsistencyLevel::LocalQuorum { ConsistencyLevel::Quorum } else { level };
         let asked = self.required_acks(level, self.default_quorum(false)?)?;
-        Ok(Required::Global(RequiredAcks { count: asked.count.max(majority(asked.of)), ..asked }))
+        self.checked(Required::Global(RequiredAcks { count: asked.count.max(majority(asked.of)), ..asked }), false)
     }
 
     /// Returns W for a conditional write.
@@ -85,6 +85,7 @@ impl Admission<'_> {
         if needed.count < least && level != ConsistencyLevel::Default {
             return Err(Denied::Minority { least });
         }
+        self.checked(Required::majority(needed.of), write)?;
         Ok(needed.count.max(least))
     }
 
@@ -99,6 +100,17 @@ impl Admission<'_> {
             Ok(Required::Global(needed)) => needed.count > usual.max(reached),
             Ok(Required::LocalQuorum) => !cluster.members.has_local_quorums(&cluster.peers),
             Err(_) => false,
+        }
+    }
+
+    /// Refuses a request for a majority of several replicas while all members that this node has met may be old copies.
+    #[inline(always)]
+    fn checked(self, required: Required, write: bool) -> Result<Required, Denied> {
+        match self.replicas.members() {
+            Some(members) if !members.serving.has_met_half && required.is_majority() && required.count() > 1 => {
+                Err(Denied::NotServing { why: NotServing::in_minority(), write })
+            }
+            _ => Ok(required),
         }
     }
 

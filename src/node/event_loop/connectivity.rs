@@ -45,10 +45,6 @@ impl EventLoop<'_> {
                 controller.record_age_if_clock_is_behind(&cluster.members, &cluster.peers).await;
             }
             cluster.clock_writer.init(&mut cluster.members, &cluster.peers, started.newest).await;
-            if cluster.members.is_awaiting_unstored() {
-                // The background write repeats and reports a failure.
-                cluster.members.write_members_file(&cluster.peers).await.ok();
-            }
         }
         // The view is shared before the node is announced, or `/health` might still say that it is joining.
         self.share_view();

@@ -22,8 +22,7 @@
 mod accept;
 mod balance;
 mod bulk;
-pub(super) mod changed_list;
-mod clients;
+pub(super) mod clients;
 mod connectivity;
 pub(super) mod credentials;
 mod memory;
@@ -346,11 +345,9 @@ impl<'r> EventLoop<'r> {
                     }
                 }
                 MsgKind::MovedClient(moved) => self.on_moved_client(*moved),
-                kind @ (MsgKind::MemberIdentity(..)
-                | MsgKind::Rollback(_)
-                | MsgKind::Purge(_)
-                | MsgKind::ViewChanged(_)
-                | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
+                kind @ (MsgKind::Rollback(_) | MsgKind::Purge(_) | MsgKind::ViewChanged(_) | MsgKind::Epoch(_)) => {
+                    self.on_membership_message(from, kind)
+                }
                 kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),
                 MsgKind::Sizes(message) => self.on_size_message(from, message),
                 // Both belong to startup, which is over.

@@ -194,11 +194,10 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Shares the identities and the state of rollback detection with the other cores, and renews the bound in `CLOCK`.
+    /// Shares the state of rollback detection with the other cores, and renews the bound in `CLOCK`.
     pub(super) fn publish_member_state(&mut self) {
         let Core { shards, cluster, .. } = &mut self.router.core;
         if let Some(cluster) = cluster {
-            cluster.members.publish_identities(&cluster.peers, &mut shards.port);
             cluster.clock_writer.renew(&mut cluster.members, &cluster.peers, shards.wall_ms);
             cluster.members.rollback_guard.share(&shards.rt, &mut shards.port);
         }
@@ -243,7 +242,6 @@ impl EventLoop<'_> {
             return;
         };
         match kind {
-            MsgKind::MemberIdentity(name, node) => cluster.members.on_member_met(&name, node),
             MsgKind::Rollback(rollback) => cluster.members.set_rollback_state(&mut cluster.peers, rollback),
             MsgKind::Purge(message) => {
                 cluster.purging.on_message(&mut cluster.members, &mut cluster.peers, from, *message)
@@ -269,7 +267,7 @@ impl EventLoop<'_> {
         let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
         // A former member that has not learned of its removal reconnects after its link is closed, and is then told.
         let has_left =
-            |link: &InboundLink| member_list.own_member().and(member_list.epoch.member(link.name())).is_none();
+            |link: &InboundLink| !member_list.role.has_links() || member_list.epoch.member(link.name()).is_none();
         let is_over = |link: &InboundLink| {
             min_epoch == member_list.epoch.number && link.watermark.newest <= min_epoch && has_left(link)
         };
@@ -311,7 +309,7 @@ impl EventLoop<'_> {
     pub(super) fn share_view(&mut self) {
         if let Some(cluster) = &mut self.router.core.cluster {
             let has_dirty_slices = self.router.repair.dirty_slice_targets(&cluster.peers);
-            let owes_slices = !self.router.repair.unsent_slices(&cluster.members).is_empty();
+            let owes_slices = self.router.repair.owes_slices(cluster);
             let links = self.inbound_links.values();
             let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
             let port = &mut self.router.core.shards.port;

@@ -16,21 +16,20 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::changed_list;
-use crate::base::slices::Slices;
+use crate::base::bugs::{self, Bug};
 use crate::base::version::Version;
 use crate::data_dir::backup::label::{LABEL, Origin};
 use crate::data_dir::epoch_file::EpochFile;
-use crate::data_dir::members_file::{self, MembersFile};
+use crate::data_dir::old_members::{Context, OldMembers};
 use crate::data_dir::{self, purge_file};
 use crate::node::core::Core;
 use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
 use crate::node::messages::opened_shards::OpenedShards;
 use crate::node::peer::clock_bound;
-use crate::node::peer::membership::list_edit::Recorded;
+use crate::node::peer::config::ClusterSettings;
 use crate::node::reconfig::Reconfig;
 use crate::node::repair::ReplicaRepair;
-use crate::node::repair::handoff::start::OpenedHints;
+use crate::node::repair::handoff::ShardHints;
 use crate::node::shards::Shards;
 use crate::node::shared::error::NodeError;
 use crate::rt::Rt;
@@ -52,85 +51,94 @@ const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
 /// The outcome of opening a shard; the inner error says how the shard is damaged.
 type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
-/// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
-/// version at which all clocks of this node begin.
+/// Loads the cluster state that an earlier run has persisted: the epoch and the clock bound. Returns the version at
+/// which all clocks of this node begin.
 pub(in crate::node) async fn load_cluster_state(
     rt: &Rt,
     core: &mut Core,
     reconfig: &mut Reconfig,
-    dir: &Path,
+    options: &Options,
 ) -> Result<Version, NodeError> {
-    let Some(cluster) = &mut core.cluster else {
-        check_single_node(&core.shards, dir).await?;
-        return Ok(Version::ZERO);
-    };
-    // Purge nothing until core 0 reports which tombstones all replicas have.
-    core.shards.shared.limit_purging(0);
-    let clock = clock_bound::read(rt, &cluster.members.dir).await?;
-    let clock_floor = Version::at_ms(clock.bound_ms);
-    cluster.members.rollback_guard.state = clock.rollback_state;
-    core.shards.clock.observe(clock_floor);
-    cluster.members.origin = read_origin(&core.shards, &cluster.members.dir).await;
-    let stored_members = MembersFile::open(rt, &cluster.members.dir).await?;
-    if !cluster.members.config.reconfig.reforms {
-        stored_members
-            .check_backup(&cluster.members.config.topology)
-            .map_err(|bad| NodeError::OtherMembers(bad.why))?;
-    }
-    let epoch_file = EpochFile::open(rt, &cluster.members.dir).await.map_err(|bad| match bad.kind {
+    let dir = &options.dir;
+    let config = core.members().map(|members| Rc::clone(&members.config));
+    let mut stored = EpochFile::open(rt, dir).await.map_err(|bad| match bad.kind {
         Some(_) => bad.into(),
         None => NodeError::LostVotes(bad.why),
     })?;
-    if epoch_file.epoch.is_none() {
-        if !cluster.members.config.reconfig.reforms && !stored_members.decided {
-            cluster.members.check_list(&stored_members).map_err(NodeError::EditedList)?;
-        }
-        cluster.members.load_foreign_slices(&stored_members).await?;
+    let old = OldMembers::open(rt, dir).await?;
+    let is_undecided = stored.epoch.is_none() && (stored.backup.is_some() || old.is_some());
+    let origin = read_origin(&core.shards, dir, is_undecided).await?;
+    if let Some(old) = &old {
+        let n = config.as_ref().map_or(0, |config| config.configured_replication_factor());
+        let settings = config.as_ref().map(|config| (&config.topology, config.own_name()));
+        old.convert(&mut stored, &Context { node: options.node_uuid, n, origin: origin.as_ref(), settings });
     }
-    let epoch_file = cluster.members.restore(&mut cluster.peers, stored_members, epoch_file);
+    if let Some(unsent) = origin.as_ref().and_then(|origin| origin.unsent.as_deref()) {
+        stored.keep_unsent(unsent);
+    }
+    check_not_alone(&stored, old.as_ref(), config.as_deref())?;
+    let Some(cluster) = &mut core.cluster else {
+        return Ok(Version::ZERO);
+    };
+    stored.is_reformed &= cluster.members.config.reconfig.reforms;
+    // Purge nothing until core 0 reports which tombstones all replicas have.
+    core.shards.shared.limit_purging(0);
+    let mut clock = clock_bound::read(rt, dir).await?;
+    clock.adapt_to(&stored);
+    let clock_floor = Version::at_ms(clock.bound_ms);
+    core.shards.clock.observe(clock_floor);
+    cluster.members.rollback_guard.state = clock.rollback_state;
+    cluster.peers.generations = clock.generations;
+    cluster.members.origin = origin;
+    cluster.members.restore(&mut cluster.peers, &stored, old.as_ref());
     core.shards.shared.placement.set(cluster.members.placement_id(&cluster.peers));
-    reconfig.begin(&mut core.shards, cluster, epoch_file);
+    reconfig.begin(&mut core.shards, cluster, stored, old.is_some());
     Ok(clock_floor)
 }
 
-/// Refuses to serve a member's directory without a cluster. If the directory has never met the members that it has
-/// listed, it forgets them, so that a later start with a list sends them everything.
-async fn check_single_node(shards: &Shards, dir: &Path) -> Result<(), NodeError> {
-    let rt = &shards.rt;
-    let stored = MembersFile::open(rt, dir).await?;
-    let is_restored = stored.last_start.is_some() && read_origin(shards, dir).await.is_some();
-    let recorded = Recorded { stored: &stored, is_restored: is_restored || stored.decided };
-    recorded.check_alone().map_err(NodeError::EditedList)?;
-    if let Some(single) = stored.without_unmet_members().filter(|_| rt.core() == 0) {
-        let path = dir.join(members_file::FILE);
-        rt.replace(&path, &single.encode()).await.map_err(|error| NodeError::File {
-            why: format!("{} cannot be written: {error}", path.display()),
-            kind: Some(error.kind()),
-        })?;
+/// Refuses to start a member of a cluster of several with settings that name no other node. After the loss of its
+/// disk, the same settings would make it serve as a new, empty store.
+fn check_not_alone(
+    stored: &EpochFile,
+    old: Option<&OldMembers>,
+    config: Option<&ClusterSettings>,
+) -> Result<(), NodeError> {
+    let names: Vec<&str> = match (&stored.epoch, &stored.backup) {
+        (Some(epoch), _) => epoch.members().map(|member| member.name.as_str()).collect(),
+        (None, Some(backup)) => backup.list.names(),
+        (None, None) => old.map(OldMembers::names_if_met).unwrap_or_default(),
+    };
+    let is_alone =
+        config.is_none_or(|config| config.lists_only_itself() && !(config.reconfig.reforms && !stored.is_reformed));
+    if is_alone && names.len() > 1 && !bugs::is_active(Bug::MemberRunsAlone) {
+        let why = "this directory is that of a member, which cannot run alone";
+        let mut message = format!("{why}: it needs -peers {}", names.join(","));
+        if config.is_some_and(|config| config.reconfig.reforms) {
+            message +=
+                "; -reform is ignored, because the last start had it too: start once with those -peers and without it";
+        }
+        return Err(NodeError::MemberAlone(message));
     }
     Ok(())
 }
 
-/// Returns the backup from which the directory was restored. An unreadable `BACKUP` causes only a warning, because the
-/// file is not needed once the restored members have met.
-async fn read_origin(shards: &Shards, dir: &Path) -> Option<Origin> {
+/// Returns the backup from which the directory was restored. An unreadable `BACKUP` causes only a warning, unless it
+/// `is_needed` to tell which rows count.
+async fn read_origin(shards: &Shards, dir: &Path, is_needed: bool) -> Result<Option<Origin>, NodeError> {
     match data_dir::read_or_default(&shards.rt, &dir.join(LABEL), |bytes| Origin::decode(bytes).map(Some)).await {
-        Ok(origin) => origin,
+        Ok(origin) => Ok(origin),
+        Err(bad) if is_needed => Err(bad.into()),
         Err(bad) => {
             if shards.rt.core() == 0 {
-                shards.logger.warn(&format!(
-                    "{}; if this directory has just been restored, other members may not get the rows that it has for \
-                     them, so keep it and repeat the restore into new directories",
-                    bad.why
-                ));
+                shards.logger.warn(&bad.why);
             }
-            None
+            Ok(None)
         }
     }
 }
 
-/// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
-/// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
+/// Makes the metadata files durable as they were read, and records a start without `-reform`. Runs on core 0, once all
+/// shards are open.
 pub(in crate::node) async fn persist_startup_state(
     core: &mut Core,
     reconfig: &Reconfig,
@@ -148,26 +156,7 @@ pub(in crate::node) async fn persist_startup_state(
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
     })?;
-    if found.may_have_rows(core.shards.owners.shards()) {
-        let replicated = cluster.members.placement.slices_of(cluster.members.config.me);
-        cluster.members.hand_over.make_provisional(&found.owed, &replicated);
-    } else {
-        cluster.members.hand_over.forget_leftovers();
-    }
-    // The next start must look for this node's debts under the present names, and must not take the rows that arrive
-    // for the gained slices for stale ones. Neither can happen while every member has every slice.
-    let members = &cluster.members;
-    let has_foreign_slices = usize::from(members.replication_factor()) < members.config.topology.members().len();
-    let may_owe_slices = members.hand_over.is_list_changed() && has_foreign_slices;
-    // Nor must it take the rows that an empty directory receives for those of a single node.
-    if members.config.reconfig.reforms
-        || may_owe_slices
-        || members.hand_over.may_gain_slices()
-        || members.is_awaiting_unstored()
-    {
-        cluster.members.write_members_file(&cluster.peers).await.map_err(failed)?;
-    }
-    reconfig.record_start().await.map_err(failed)
+    reconfig.record_start(&found.dirty).await.map_err(failed)
 }
 
 /// Loads the persisted state of tombstone purging. Runs on core 0, once all shards are open.
@@ -180,9 +169,7 @@ pub(in crate::node) async fn load_purge_state(rt: &Rt, core: &mut Core, found: &
     let clock = clock_bound::read(rt, &cluster.members.dir).await?;
     // A time in the future stems from a wrong clock, and would keep the directory from ever counting as an old copy.
     let empty_ms = clock.empty_ms.filter(|empty_ms| *empty_ms <= rt.wall_ms()).unwrap_or_default();
-    if !has_rows {
-        cluster.clock_writer.record_empty_start(&cluster.members, clock).await;
-    }
+    cluster.clock_writer.record_new_start(&cluster.members, clock, has_rows).await;
     let backup_ms = cluster.members.origin.as_ref().map_or(0, |origin| origin.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms).max(empty_ms));
     cluster.purging.start(&mut cluster.members, &mut cluster.peers, stored, age_ms, &mut core.shards.port).await;
@@ -203,31 +190,16 @@ pub(in crate::node) async fn open_shards(
     let shards = &mut core.shards;
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
-        let mut written_alone = Slices::NONE;
-        let opening = opening?;
-        let hints = match &core.cluster {
-            Some(cluster) => {
-                let opened = OpenedHints::open(shards, cluster, &shard_options).await;
-                Some(opened.map_err(|error| cannot_open(shard, error))?)
-            }
-            None => None,
-        };
-        let has_rows = match opening {
+        match opening? {
             Ok((store, opened)) => {
                 if opened.torn_tail {
                     shards.logger.warn(&format!(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
                 }
-                if let (Some(cluster), Some(hints)) = (&core.cluster, &hints) {
-                    written_alone =
-                        changed_list::settle_foreign_rows(shards, &cluster.members, shard, &store, &hints.owed).await?;
-                    changed_list::suspend_history(shards, &cluster.members, shard, &store).await;
-                }
                 found.tables += opened.tables;
                 found.wal_entries += opened.wal_entries;
                 shards.add_store(store, opened.max_version, clock_floor);
-                opened.max_version > Version::ZERO
             }
             Err(why) => {
                 let remedy = if has_other_replicas {
@@ -238,14 +210,14 @@ pub(in crate::node) async fn open_shards(
                 shards.logger.warn(&format!(
                     "shard {shard} is closed and the others are served, because a file is damaged: {why}; {remedy}"
                 ));
-                shards.add_failed(why, shard_options);
-                true
+                shards.add_failed(why, shard_options.clone());
             }
-        };
-        if let (Some(cluster), Some(hints)) = (&mut core.cluster, hints) {
-            found.owed.union(&hints.owed);
-            let handoff = hints.start_handoff(shards, cluster, has_rows, &written_alone).await;
-            repair.hints.push(handoff.map_err(|error| cannot_open(shard, error))?);
+        }
+        if let Some(cluster) = &core.cluster {
+            let opened = ShardHints::open(shards, cluster, &shard_options).await;
+            let (hints, dirty) = opened.map_err(|error| cannot_open(shard, error))?;
+            found.dirty.union(&dirty);
+            repair.hints.push(hints);
         }
     }
     found.newest = shards.clock.current();
@@ -341,10 +313,8 @@ pub(in crate::node) async fn wait_for_all_cores(
     core: &mut Core,
     found: &mut OpenedShards,
 ) -> Option<Vec<(usize, Msg)>> {
-    let shards = core.shards.owners.shards();
     let port = &mut core.shards.port;
     let mut trusted_clock = None;
-    let mut any_has_rows = false;
     let mut early = Vec::new();
     let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
     if rt.core() != 0 {
@@ -360,9 +330,8 @@ pub(in crate::node) async fn wait_for_all_cores(
                     found.merge(&theirs);
                     missing -= 1;
                 }
-                MsgKind::Listen { has_rows, clock } => {
+                MsgKind::Listen { clock } => {
                     trusted_clock = Some(*clock);
-                    any_has_rows = has_rows;
                     missing -= 1;
                 }
                 other => early.push((from, Msg(other))),
@@ -382,10 +351,6 @@ pub(in crate::node) async fn wait_for_all_cores(
     }
     if let Some(clock) = trusted_clock {
         core.trusted_time.start(&core.shards, clock);
-    }
-    any_has_rows |= rt.core() == 0 && found.may_have_rows(shards);
-    if let Some(cluster) = core.cluster.as_mut().filter(|_| any_has_rows) {
-        cluster.members.on_rows_found(&cluster.peers);
     }
     Some(early)
 }

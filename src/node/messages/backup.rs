@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::base::slices::Slices;
 use crate::data_dir::backup::BackupName;
 use crate::data_dir::backup::archive::{Archive, BackupPart};
 use crate::data_dir::backup::folder::{BackupError, BackupInfo};
@@ -68,8 +67,8 @@ pub(crate) enum HoldStep {
 pub(crate) enum BackupReply {
     /// An intermediate step in the creation of a backup.
     Step,
-    /// A core has added its checkpoints. It had yet to hand over these slices.
-    Checkpointed(Box<Slices>),
+    /// A core has added its checkpoints.
+    Checkpointed,
     Created(BackupInfo),
     Removed,
     Reported,

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::epoch::Epoch;
+use crate::cluster::formation::{Refusal, Role};
 use crate::data_dir::epoch_file::StreamProgress;
 
 /// A message between cores about an epoch.
 #[derive(Clone, Debug)]
 pub(crate) enum EpochMsg {
-    /// From core 0: this epoch has been persisted. The flag is true if the data directory is rolled back.
-    Adopt(Epoch, bool),
+    /// From core 0: this epoch has been persisted. It gives the node this role.
+    Adopt(Epoch, Role),
+    /// From core 0: why the start of the node cannot go on, if there is a reason.
+    StartRefused(Option<Refusal>),
     /// From core 0: the node, which is empty and waits to join, has persisted the group separator of its cluster.
     SetPartitioner(Partitioner),
     /// From core 0: refuse requests that were routed by an epoch before this one.

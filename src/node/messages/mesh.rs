@@ -82,8 +82,6 @@ pub(crate) enum MsgKind {
     Opened(Box<OpenedShards>),
     /// From core 0: all cores have opened their shards, so start to accept connections.
     Listen {
-        /// True if any shard of the node has rows, or is damaged.
-        has_rows: bool,
         clock: Box<TrustedClock>,
     },
     /// The sender accepts connections, and reports how many of the other members it has reached.
@@ -92,8 +90,6 @@ pub(crate) enum MsgKind {
     ConnectionTransfer(ConnectionTransfer),
     /// A new connection that the receiving core is to serve, because it has fewer than the sender.
     MovedClient(Box<MovedClient>),
-    /// From core 0: the member with this name has this UUID.
-    MemberIdentity(String, u128),
     /// From core 0: the state of rollback detection.
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),

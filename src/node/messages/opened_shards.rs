@@ -27,8 +27,8 @@ pub(crate) struct OpenedShards {
     pub newest: Version,
     /// The number of shards that are open. A damaged one stays closed.
     pub open: usize,
-    /// The slices that any shard has yet to hand over from before this start.
-    pub owed: Slices,
+    /// The slices that are dirty in any shard, for any node.
+    pub dirty: Slices,
 }
 
 impl OpenedShards {
@@ -39,7 +39,7 @@ impl OpenedShards {
         wal_time: Duration::ZERO,
         newest: Version::ZERO,
         open: 0,
-        owed: Slices::NONE,
+        dirty: Slices::NONE,
     };
 
     /// Adds another core's report. Counts are summed, and times take the maximum, because cores start in parallel.
@@ -50,7 +50,7 @@ impl OpenedShards {
         self.wal_time = self.wal_time.max(other.wal_time);
         self.newest = self.newest.max(other.newest);
         self.open += other.open;
-        self.owed.union(&other.owed);
+        self.dirty.union(&other.dirty);
     }
 
     /// Returns true unless all `shards` of the node are open and empty.

@@ -81,7 +81,7 @@ pub(crate) struct MembersStatus {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RestoreReport {
     pub backup: Origin,
-    /// The members that it has accepted with `-accept-member` since then.
+    /// Release 0.18.0 requires this field. It is empty.
     pub accepted: BTreeSet<String>,
 }
 

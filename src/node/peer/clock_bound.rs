@@ -29,24 +29,28 @@
 //! other members. They start ahead only if the wall clock was set back so far that the wait would be long.
 //!
 //! The generation counter of `peer::rollback_guard` is stored in the same file, because that file is written
-//! every second anyway. So is the time of a start with an empty directory, until the first bound replaces it.
+//! all the time anyway, and so are the counters of the other members. So is the time of a start with an empty directory, until the first bound replaces it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
+use crate::base::bugs::{self, Bug};
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
+use crate::data_dir::epoch_file::EpochFile;
 use crate::data_dir::{self, BadFile};
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::small_file::SmallFile;
 use crate::node::shared::cluster_view::RollbackState;
 use crate::rt::Rt;
+use crate::wire::epochs::Generation;
 
 /// Name of the file in the data directory.
 const FILE: &str = "CLOCK";
@@ -56,8 +60,8 @@ const FORMAT: u32 = 1;
 /// start after a crash normally waits.
 const BOUND_MARGIN: Duration = Duration::from_secs(2);
 /// The bound is raised at this interval, and whenever it is less than `BOUND_MARGIN` minus `RENEWAL_INTERVAL` above the
-/// clocks.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// clocks. Two intervals and one between pings are under 2 s, so that peers have stored a generation by then.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(700);
 /// The most that a clock ahead of the wall clock may gain between two renewals. It allows for six million versions per
 /// second.
 const CLOCK_GAIN_MAX: Duration = Duration::from_millis(100);
@@ -92,6 +96,27 @@ pub(crate) struct ClockFile {
     pub empty_ms: Option<u64>,
     #[serde(flatten)]
     pub rollback_state: RollbackState,
+    /// The cluster to which `generations` and a detected rollback belong.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub era: Option<u64>,
+    /// The latest generation that each other member has reported, by its data directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<String, Generation>,
+}
+
+impl ClockFile {
+    /// Forgets what was found out in another cluster than that of `stored`.
+    pub(crate) fn adapt_to(&mut self, stored: &EpochFile) {
+        let era = stored.epoch.as_ref().map(|epoch| epoch.era);
+        if self.era.is_some() && self.era != era {
+            self.rollback_state.is_rolled_back = false;
+            self.generations.clear();
+        }
+        self.rollback_state.is_first_counter |= era.is_none();
+        if bugs::is_active(Bug::GenerationsForgotten) {
+            self.generations.clear();
+        }
+    }
 }
 
 impl ClockBound {
@@ -133,9 +158,10 @@ pub(crate) async fn wait_for_wall_clock(rt: &Rt, bound: Version) {
     }
 }
 
-fn encode(bound_ms: u64, rollback_state: RollbackState) -> Vec<u8> {
-    let content = ClockFile { format: FORMAT, bound_ms, empty_ms: None, rollback_state };
-    checksummed::encode(&content)
+fn encode(bound_ms: u64, rollback_state: RollbackState, peers: &Peers) -> Vec<u8> {
+    let era = Some(peers.member_table.epoch.era);
+    let generations = peers.generations.clone();
+    checksummed::encode(&ClockFile { format: FORMAT, bound_ms, empty_ms: None, rollback_state, era, generations })
 }
 
 fn decode(bytes: &[u8]) -> Result<ClockFile, InvalidFile> {
@@ -156,10 +182,16 @@ impl ClockWriter {
         ClockWriter { file: SmallFile::new(dir.join(FILE)), bound: None, unwritten: None }
     }
 
-    /// Records that the directory holds no rows now. Peers may send it old rows before the first bound is written, and
-    /// after a crash those would make it look like an old copy. The bound stays, because the wall clock is unconfirmed.
-    pub(crate) async fn record_empty_start(&mut self, members: &Membership, stored: ClockFile) {
-        let content = ClockFile { format: FORMAT, empty_ms: Some(members.rt.wall_ms()), ..stored };
+    /// Records that the directory holds no rows now, or has no epoch yet. Peers may send it old rows before the first
+    /// bound is written, and after a crash those would make it look like an old copy. The bound stays, because the wall
+    /// clock is unconfirmed.
+    pub(crate) async fn record_new_start(&mut self, members: &Membership, stored: ClockFile, has_rows: bool) {
+        let rollback_state = members.rollback_guard.state;
+        if has_rows && rollback_state.is_first_counter == stored.rollback_state.is_first_counter {
+            return;
+        }
+        let empty_ms = if has_rows { stored.empty_ms } else { Some(members.rt.wall_ms()) };
+        let content = ClockFile { format: FORMAT, empty_ms, rollback_state, ..stored };
         if let Err(why) = self.file.write_now(&members.rt, &checksummed::encode(&content)).await {
             members.logger.warn(&why);
         }
@@ -172,8 +204,8 @@ impl ClockWriter {
         let Membership { rt, rollback_guard, serving, .. } = members;
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
         bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
-        let rollback_state = rollback_guard.next_state(peers);
-        let bytes = encode(bound.raise(rt.now()), rollback_state);
+        let rollback_state = rollback_guard.next_state(peers, serving.has_met_half);
+        let bytes = encode(bound.raise(rt.now()), rollback_state, peers);
         self.bound = Some(bound);
         match self.file.write_now(rt, &bytes).await {
             Ok(()) => rollback_guard.state = rollback_state,
@@ -201,9 +233,9 @@ impl ClockWriter {
         }
         serving.has_no_clock_bound &= wall_ms < bound.started_ahead_ms;
         let written = self.file.write_if_due(rt, || {
-            let rollback_state = rollback_guard.next_state(peers);
+            let rollback_state = rollback_guard.next_state(peers, serving.has_met_half);
             self.unwritten = Some(rollback_state);
-            encode(bound.raise(now), rollback_state)
+            encode(bound.raise(now), rollback_state, peers)
         });
         if let Err(why) = written {
             self.unwritten = None;
@@ -218,7 +250,7 @@ impl ClockWriter {
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
         let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(bound) = &self.bound {
-            let bytes = encode(least_ms.max(bound.started_ahead_ms), members.rollback_guard.state);
+            let bytes = encode(least_ms.max(bound.started_ahead_ms), members.rollback_guard.state, peers);
             if let Err(why) = self.file.write_now(&members.rt, &bytes).await {
                 members.logger.warn(&why);
             }
@@ -237,7 +269,6 @@ fn trusted_wall_ms(peers: &Peers, wall_ms: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::epochs::Generation;
 
     fn at(seconds: u64) -> Instant {
         Instant(seconds * 1_000_000_000)
@@ -281,13 +312,19 @@ mod tests {
 
     #[test]
     fn encoding_is_stable_and_round_trips() {
+        let encode = |bound_ms, rollback_state| {
+            checksummed::encode(&ClockFile { format: FORMAT, bound_ms, rollback_state, ..ClockFile::default() })
+        };
         let bytes = encode(1_764_000_005_500, RollbackState::default());
         assert_eq!(String::from_utf8_lossy(&bytes), "{\"format\":1,\"ceiling_ms\":1764000005500}\ncrc32:9015f5aa\n");
         let read = |bytes| decode(bytes).map(|content| (content.bound_ms, content.rollback_state));
         assert_eq!(read(&bytes), Ok((1_764_000_005_500, RollbackState::default())));
         assert!(decode(&bytes[..20]).is_err());
-        let rollback_state =
-            RollbackState { generation: Some(Generation::first(u64::MAX).next()), is_rolled_back: true };
+        let rollback_state = RollbackState {
+            generation: Some(Generation::first(u64::MAX).next()),
+            is_rolled_back: true,
+            is_first_counter: false,
+        };
         let bytes = encode(5, rollback_state);
         assert_eq!(
             String::from_utf8_lossy(&bytes),

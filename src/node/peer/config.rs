@@ -1,7 +1,7 @@
 //! The cluster settings that every core has. They never change after the start, except for addresses and secrets.
 //!
-//! The topology gives each member its index (`NodeId`), ring name and zone. It must be equal on all members, or they
-//! reject each other's handshakes. The addresses are local to this node, and only say how it reaches the others.
+//! The topology names the nodes that this one asks at its start, and gives the first ones their indexes (`NodeId`). The
+//! addresses are local to this node, and only say how it reaches the others.
 //!
 //! A node without a cluster has no such settings, and its requests take the path without replication.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::limits::{ANTI_ENTROPY_AGE_MIN, ANTI_ENTROPY_PAGE_ROWS, ANTI_ENTROPY_VERSIONS_MAX};
 use crate::base::member::NodeId;
-use crate::cluster::epoch::Epoch;
+use crate::cluster::epoch::{Configuration, Epoch};
 use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::Topology;
 use crate::rt::reload::Latest;
@@ -19,8 +19,8 @@ use crate::wire::secrets::Secrets;
 /// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterSettings {
-    /// The members, the replication factor N and the number of virtual nodes, as given in the settings. They apply
-    /// until the cluster has decided on an epoch after 0.
+    /// The members, the replication factor N and the number of virtual nodes, as given in the settings. They matter
+    /// only for the first epoch.
     pub topology: Topology,
     /// This node's index in the topology.
     pub me: NodeId,
@@ -37,9 +37,6 @@ pub(crate) struct ClusterSettings {
     pub anti_entropy: AntiEntropyConfig,
     /// `GC_GRACE`: the minimum age at which a tombstone is purged.
     pub gc_grace: Duration,
-    /// The members that this start accepts with any data directory (`-accept-member`). They are sent all rows that they
-    /// lack.
-    pub accept: Vec<NodeId>,
     /// The settings for membership changes.
     pub reconfig: ReconfigOptions,
     /// True if `MOVE_RATE` was given, even with its default value.
@@ -65,10 +62,9 @@ pub(crate) struct ReconfigOptions {
     pub waits: bool,
     /// The members that this node asks to add it to the cluster.
     pub asks: Vec<String>,
-    /// The names given with `-accept-member`: those of [`ClusterSettings::accept`], and those of members that are not
-    /// in the settings.
-    pub accept: Vec<String>,
-    /// True if this start uses the member list from the settings and discards the decided epoch (`-reform`).
+    /// True if `-peers` names any node.
+    pub has_peers: bool,
+    /// True if this start may give up members that are missing (`-reform`).
     pub reforms: bool,
     /// `MOVE_RATE`: the maximum number of bytes per second that this node streams during a membership change.
     pub move_rate: u64,
@@ -80,7 +76,7 @@ impl Default for ReconfigOptions {
             replication_factor: 0,
             waits: false,
             asks: Vec::new(),
-            accept: Vec::new(),
+            has_peers: false,
             reforms: false,
             move_rate: 64 << 20,
         }
@@ -123,14 +119,20 @@ impl ClusterSettings {
     }
 
     /// Returns the configured replication factor, which may exceed the number of members.
-    fn configured_replication_factor(&self) -> u16 {
+    pub(crate) fn configured_replication_factor(&self) -> u16 {
         self.reconfig.replication_factor.max(self.topology.replication_factor() as u16)
     }
 
-    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `data_dir::epoch_file`). `node`
-    /// returns the identity of a member, if it has been met.
-    pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
-        Epoch::first(self.topology.digest() ^ salt, &self.topology, self.configured_replication_factor(), node)
+    /// Returns what stands in for the epoch of a node that has none. Its id lets such nodes link if their settings are
+    /// equal, and differs from that of a cluster of an earlier release with these settings.
+    pub(crate) fn provisional_epoch(&self) -> Epoch {
+        let list = Configuration::of(&self.topology, self.configured_replication_factor(), |_| None);
+        Epoch::of(!self.topology.digest(), list)
+    }
+
+    /// True if these settings would make an empty directory serve by itself, as a new store.
+    pub(crate) fn lists_only_itself(&self) -> bool {
+        self.topology.members().len() == 1 && !self.reconfig.waits
     }
 
     /// Returns the ring name of this node.

@@ -9,10 +9,9 @@
 //!   about each peer, and `link::epoch_change` adapts them to a new epoch. `membership::handshake` decides which
 //!   handshakes are accepted, in both directions.
 //! - Which node is a member: `config` has the list from the settings, and `membership::member_table` the list from the
-//!   latest epoch, which `data_dir::epoch_file` stores. `membership::identities` checks the identity of each member's
-//!   data directory, which `membership::persistence` stores in the format of `data_dir::members_file`.
+//!   latest epoch, which `data_dir::epoch_file` stores.
 //! - Serving: `membership::serving_state` decides whether this node may serve clients, and `membership::bootstrap`
-//!   tracks which replicas are still bootstrapping.
+//!   completes the moves that an earlier release has begun.
 //! - Rollbacks: `rollback_guard` detects a rolled-back data directory, which `membership::rollback` then takes out of
 //!   service.
 //! - Reporting: `membership::view` merges the views of all cores, and `log_messages` words the log messages.

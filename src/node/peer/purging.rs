@@ -5,7 +5,7 @@
 //! watermark is neither reported nor used before it is on the disk.
 //!
 //! Tombstones are purged by age alone if each key has one replica, and while a member that is up cannot take part
-//! because it has no anti-entropy. None is purged while rows may be moving after a change of the settings.
+//! because it has no anti-entropy. None is purged before the first vote of a cluster of an earlier release.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::config::ClusterSettings;
 use super::link::peers::Peers;
 use super::link::state::PeerResponse;
 use super::membership::Membership;
-use super::membership::member_table::Role;
 use super::rollback_guard::TombstoneHistory;
 use super::small_file::SmallFile;
 use crate::base::hash::Map;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis, nanos};
+use crate::cluster::formation::Role;
 use crate::cluster::purge::{Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
 use crate::cluster::vote::votes_needed;
 use crate::data_dir::purge_file;
@@ -256,7 +256,7 @@ impl PurgeController {
             self.decide_limit(state, members, peers, trusted_ms);
         }
         // A former replica may still have a value that a tombstone must replace, however old that tombstone is.
-        if members.may_be_rebalancing(peers) {
+        if peers.member_table.role == Role::Member && members.has_former_replicas(peers) {
             self.hold(state, members, peers);
         } else {
             self.held_since_ms = None;
@@ -441,25 +441,22 @@ fn blockage_warning(members: &Membership, peers: &Peers, blockage: &Blockage, wa
     let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
     warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(members.config.gc_grace);
     // Several members that are down together are more likely cut off than lost.
-    if let [down] = blockage.members[..]
+    if blockage.members.len() == 1
         && reason == Reason::MemberDown
         && warning.needs_attention
-        && could_remove(members, peers, down)
+        && could_remove(members, peers)
     {
         warning.suggest_removal();
     }
     warning
 }
 
-/// True if the others would agree to remove `down` without further arguments, as far as this node knows.
-fn could_remove(members: &Membership, peers: &Peers, down: NodeId) -> bool {
+/// True if the others would agree to remove one member without further arguments, as far as this node knows.
+fn could_remove(members: &Membership, peers: &Peers) -> bool {
     let epoch = &peers.member_table.epoch;
     let remaining = peers.others().count();
-    // A name in `-peers` that has never answered may be mistyped.
-    let is_known = epoch.number > 0 || members.known_members.identities.has_met(peers.member_table.name(down));
     epoch.next.is_none()
         && !epoch.has_zone_replicas()
-        && is_known
         && remaining >= votes_needed(remaining + 1, false)
         && remaining >= usize::from(members.replicas_needed())
 }

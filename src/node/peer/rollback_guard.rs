@@ -4,15 +4,15 @@
 //! detected with a generation counter:
 //!
 //! 1. Core 0 advances the counter and writes it to `CLOCK`. Once it is durable, core 0 passes it to all cores.
-//! 2. The cores send it to the peers with each response to a ping, and the peers remember the latest value.
+//! 2. The cores send it to the peers with each response to a ping, and the peers keep the latest value in their
+//!    own `CLOCK`.
 //! 3. The peers report that value back in each handshake. If it is later than the directory's own, the node stops
 //!    serving.
 //!
 //! No generation is sent before it is durable, so a peer that has seen a later one has seen a later state of this
 //! directory.
 //!
-//! Peers remember generations only in memory. Snapshots of all members can therefore be restored together, although
-//! they were not taken at the same moment. A detected rollback is recorded in `CLOCK`. Without that file, the node
+//! A new cluster forgets all generations, so snapshots of all members serve again after `-reform`. A detected rollback is recorded in `CLOCK`. Without that file, the node
 //! begins a new sequence of generations that no peer knows, so an operator can delete it to make a rolled-back
 //! directory serve anyway.
 //!
@@ -27,6 +27,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::time::show_time;
 use crate::cluster::change::START_EMPTY;
+use crate::cluster::formation::Role;
 use crate::node::messages::mesh::{Msg, MsgKind, broadcast};
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::Handshake;
@@ -69,6 +70,12 @@ impl RollbackGuard {
         self.state.is_rolled_back || self.tombstones.is_outdated
     }
 
+    /// Returns the time up to which the directory has all tombstones, and that up to which it may have purged them.
+    pub(crate) fn tombstone_times_ms(&self) -> (u64, u64) {
+        let TombstoneHistory { age_ms, purged_ms, started_empty, .. } = self.tombstones;
+        (if started_empty { u64::MAX } else { age_ms }, purged_ms)
+    }
+
     /// Returns true if the handshake response of the authenticated peer `name` shows a rollback. Core 0 then declares
     /// it.
     pub(super) fn check_handshake(&mut self, peers: &Peers, name: &str, handshake: &Handshake) -> bool {
@@ -85,10 +92,11 @@ impl RollbackGuard {
     }
 
     /// Returns the state that is to be written to `CLOCK` next. The generation counter advances only while a peer is
-    /// connected. Otherwise a rolled-back node could count past the value that its peers remember, and go undetected.
-    pub(super) fn next_state(&self, peers: &Peers) -> RollbackState {
+    /// connected, and `has_met_half` of the members. Otherwise a rolled-back node could count past the value that its
+    /// peers remember, and go undetected.
+    pub(super) fn next_state(&self, peers: &Peers, has_met_half: bool) -> RollbackState {
         let generation = match self.state.generation {
-            _ if !peers.others().any(|node| peers.is_linked(node)) => return self.state,
+            _ if !has_met_half || !peers.others().any(|node| peers.is_linked(node)) => return self.state,
             Some(generation) => generation.next(),
             None => Generation::first(peers.rt.entropy()),
         };
@@ -98,8 +106,12 @@ impl RollbackGuard {
     /// True if `seen`, the generation that a peer has seen of this node, is later than the one that this core knows.
     /// With a replication factor of 1 the result is always false, because no other node has better data.
     pub(super) fn is_behind(&self, peers: &Peers, seen: Option<Generation>) -> bool {
-        let generations = seen.zip(self.state.generation);
-        generations.is_some_and(|(seen, own)| seen.is_after(own))
+        let is_later = |seen: Generation| match self.state.generation {
+            Some(own) if own.is_of_same_counter(seen) => seen.is_after(own),
+            _ => self.state.is_first_counter,
+        };
+        seen.is_some_and(is_later)
+            && peers.member_table.role == Role::Member
             && peers.member_table.epoch.list.replication_factor() > 1
             && !bugs::is_active(Bug::OldCopyServes)
     }
@@ -108,6 +120,7 @@ impl RollbackGuard {
     /// received.
     pub(super) fn may_lack_purged_tombstones(&self, peers: &Peers, purged_ms: u64) -> bool {
         self.tombstones.age_ms < purged_ms
+            && peers.member_table.role == Role::Member
             && !self.tombstones.started_empty
             && peers.member_table.epoch.list.replication_factor() > 1
             && !bugs::is_active(Bug::OutdatedServes)
@@ -121,7 +134,8 @@ impl RollbackGuard {
         }
         peers.log_lines(&[LogLine::Warn(format!(
             "{name} has heard this node in a later state than its data directory has: this is an old copy, and serves \
-             nobody; {START_EMPTY}, then kvstore cluster replace {}",
+             nobody; {START_EMPTY}, then kvstore cluster replace {}; if all members were put back to snapshots, start \
+             all of them once with -reform",
             peers.config.own_name()
         ))]);
         self.state.is_rolled_back = true;

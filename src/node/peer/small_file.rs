@@ -66,8 +66,8 @@ impl SmallFile {
         Ok(())
     }
 
-    /// The first half of [`SmallFile::write_if_due`]. Returns true if the caller must start a write.
-    pub(crate) fn poll_due(&mut self, rt: &Rt) -> Result<bool, String> {
+    /// Returns true if a write must be started.
+    fn poll_due(&mut self, rt: &Rt) -> Result<bool, String> {
         let mut write = self.write.borrow_mut();
         match &*write {
             WriteState::InFlight => Ok(false),
@@ -82,7 +82,7 @@ impl SmallFile {
     }
 
     /// Starts a background write. No other may be in flight.
-    pub(crate) fn start_write(&mut self, rt: &Rt, bytes: Vec<u8>) {
+    fn start_write(&mut self, rt: &Rt, bytes: Vec<u8>) {
         self.due = None;
         *self.write.borrow_mut() = WriteState::InFlight;
         let task_rt = rt.clone();

@@ -3,6 +3,7 @@
 //!
 //! A change of this state is durable before it is revealed to another node or another core ([`EpochState::update`]).
 
+mod adoption;
 mod drain;
 mod key_groups;
 
@@ -17,21 +18,19 @@ use super::epoch_check::EpochChecks;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::MEMBERS_MAX;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
+use crate::cluster::formation::Role;
+use crate::cluster::formation::{Reform, Refusal, StartReport};
 use crate::cluster::placement::Placement;
-use crate::cluster::vote::Acceptor;
-use crate::data_dir::backup::label::LABEL;
+use crate::cluster::vote::{Acceptor, Ballot};
 use crate::data_dir::epoch_file::{EpochFile, FILE, StreamProgress};
-use crate::data_dir::members_file::identities::Identities;
 use crate::node::core::ClusterState;
 use crate::node::messages::epoch::{CoreEpochStatus, EpochMsg};
 use crate::node::peer::config::ClusterSettings;
-use crate::node::peer::membership::member_table::Role;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::node::shared::logging::Logger;
@@ -61,7 +60,7 @@ pub(super) struct EpochState {
     pub config: Rc<ClusterSettings>,
     pub logger: Logger,
     pub calls: Rc<Calls<Reconfig>>,
-    dir: PathBuf,
+    pub dir: PathBuf,
     /// The identity of this node's data directory.
     node_uuid: u128,
     /// The number of shards of the node.
@@ -77,6 +76,14 @@ pub(super) struct EpochState {
     /// Otherwise the next start, however much later, could complete a vote that everybody has considered failed.
     last_write_failed: Cell<bool>,
     pub peer_summary: RefCell<PeerSummary>,
+    /// Why the start of this node cannot go on, as the cores were last told.
+    pub refusal: RefCell<Option<Refusal>>,
+    /// The names under which directories answer, by directory, while a vote on those names is under way.
+    pub new_addresses: RefCell<BTreeMap<String, String>>,
+    /// True if a node without an epoch has asked this one since the last survey.
+    pub has_met_newcomer: Cell<bool>,
+    /// True while the directory has the file `MEMBERS` of an earlier release.
+    pub has_old_members: Cell<bool>,
     pub epoch_checks: RefCell<EpochChecks>,
     core_progress: RefCell<CoreProgress>,
     /// The names of the running background tasks, so that none is started twice.
@@ -86,16 +93,16 @@ pub(super) struct EpochState {
 /// What the event loop last knew about the other members and this node's ability to serve.
 #[derive(Default)]
 pub(super) struct PeerSummary {
-    /// The data directory identities of the members that this node has met.
-    pub identities: Identities,
     /// The names of the other members that are not down.
     pub up: Vec<String>,
-    /// See `Membership::has_incomplete_replica`.
-    pub has_incomplete_replica: bool,
+    /// See `Membership::has_rows_under_way`.
+    pub has_rows_under_way: bool,
+    /// True if each other member has been met with this release.
+    pub are_upgraded: bool,
     /// The reason why this node serves no clients, or `None` if it serves.
     pub not_serving_reason: Option<String>,
-    /// True once a majority has been seen with this node's member list.
-    pub is_list_confirmed: bool,
+    /// See `RollbackGuard::tombstone_times_ms`.
+    pub tombstone_times_ms: (u64, u64),
     /// True if a handshake has shown that this node's data directory was rolled back.
     pub is_rolled_back: bool,
 }
@@ -148,19 +155,33 @@ impl EpochState {
             is_writing: Cell::new(false),
             last_write_failed: Cell::new(false),
             peer_summary: RefCell::default(),
+            refusal: RefCell::default(),
+            new_addresses: RefCell::default(),
+            has_met_newcomer: Cell::new(false),
+            has_old_members: Cell::new(false),
             epoch_checks: RefCell::default(),
             core_progress: RefCell::new(core_progress),
             running_tasks: RefCell::default(),
         })
     }
 
-    /// Writes `EPOCH` at startup, unless the file already has the current content.
-    pub(super) async fn record_start(&self) -> Result<(), String> {
-        let file = self.file.borrow().clone();
-        if EpochFile::open(&self.rt, &self.dir).await.is_ok_and(|stored| stored == file) {
+    /// Keeps the `dirty` slices that an earlier release has yet to hand over, and stores that `-reform` is gone.
+    pub(super) async fn record_start(&self, dirty: &Slices) -> Result<(), String> {
+        let mut file = self.file.borrow().clone();
+        if file.old_list.is_some() {
+            file.to_clean.subtract(dirty);
+            self.file.replace(file.clone());
+        }
+        if EpochFile::open(&self.rt, &self.dir).await.is_ok_and(|stored| stored.is_reformed == file.is_reformed) {
             return Ok(());
         }
         self.write(&file).await
+    }
+
+    /// False if the directory is known to have only rows of the slices that it replicates.
+    pub(super) fn may_have_foreign_rows(&self) -> bool {
+        let file = self.file.borrow();
+        !file.to_clean.is_empty() || file.old_list.is_some()
     }
 
     async fn write(&self, file: &EpochFile) -> Result<(), String> {
@@ -214,119 +235,38 @@ impl EpochState {
         Ok(result)
     }
 
-    /// Returns the current epoch. Epoch 0 is built from the settings and the known identities.
+    /// Returns the current epoch, or what stands in for it.
     pub(super) fn epoch(&self) -> Epoch {
-        self.epoch_of(&self.file.borrow())
-    }
-
-    fn epoch_of(&self, file: &EpochFile) -> Epoch {
-        let node = |name: &str| {
-            if name == self.config.own_name() {
-                Some(self.node_uuid)
-            } else {
-                self.peer_summary.borrow().identities.get(name)
-            }
-        };
-        file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(file.salt, node))
+        self.file.borrow().epoch.clone().unwrap_or_else(|| self.config.provisional_epoch())
     }
 
     fn role_of(&self, file: &EpochFile) -> Role {
-        let is_rolled_back = file.is_rolled_back || self.peer_summary.borrow().is_rolled_back;
-        Role::of(&self.config, &self.epoch_of(file), self.node_uuid, is_rolled_back)
+        Role::of(&self.config, self.node_uuid, file).unless_rolled_back(self.peer_summary.borrow().is_rolled_back)
     }
 
     pub(super) fn role(&self) -> Role {
         self.role_of(&self.file.borrow())
     }
 
-    /// True if this node belongs to no working cluster: it is not a member, or no majority has been seen with its
-    /// member list.
+    /// Returns the member of `epoch` that has this node's data directory.
+    fn seat_in<'a>(&self, epoch: &'a Epoch) -> Option<&'a MemberConfig> {
+        epoch.seat_of(self.config.own_name(), &format_node_id(self.node_uuid))
+    }
+
+    /// True if this node belongs to no working cluster.
     fn is_unattached(&self) -> bool {
-        self.role() != Role::Member || !self.peer_summary.borrow().is_list_confirmed
-    }
-
-    /// True if this node runs on a restored backup, has met no member, and `epoch` lists its name with another data
-    /// directory. A restore yields a new cluster id, so the node must adopt the id of the running cluster before it can
-    /// replace the member.
-    async fn is_lone_backup(&self, epoch: &Epoch) -> bool {
-        let member = epoch.member(self.config.own_name());
-        let is_alone = self.peer_summary.borrow().identities == Identities::default();
-        is_alone
-            && epoch.number > 0
-            && epoch.era != self.epoch().era
-            && member.is_some_and(|member| !member.matches_directory(&format_node_id(self.node_uuid)))
-            && self.rt.read_file(&self.dir.join(LABEL)).await.is_ok()
-    }
-
-    /// Adopts `epoch` in three cases: it is a later epoch of this node's cluster; this node is a restored backup (see
-    /// [`EpochState::is_lone_backup`]); or the epoch adds this node, which is empty and belongs to no working cluster.
-    /// A node that leaves with the epoch adopts it later, once it is drained.
-    pub(super) async fn learn(self: &Rc<Self>, epoch: &Epoch) -> Result<(), String> {
-        let is_lone_backup = self.is_lone_backup(epoch).await;
-        let should_adopt = |file: &EpochFile| {
-            let own = self.epoch_of(file);
-            let is_listed = epoch
-                .member(self.config.own_name())
-                .is_some_and(|member| member.node == format_node_id(self.node_uuid));
-            if own.era == epoch.era && self.role_of(file) != Role::Waiting {
-                epoch.number > own.number
-            } else if is_lone_backup && own.number == 0 {
-                true
-            } else {
-                epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|progress| progress.data_bytes) == 0
-            }
-        };
-        if !should_adopt(&self.file.borrow()) {
-            return Ok(());
+        match self.role() {
+            Role::Member | Role::Moving => false,
+            Role::Reforming => self.seat_in(&self.epoch()).is_none(),
+            Role::Forming | Role::Waiting | Role::NotMember | Role::RolledBack => true,
         }
-        Placement::of(epoch)?;
-        if self.must_drain_for(epoch) {
-            self.start_drain(epoch.clone());
-            return Ok(());
-        }
-        self.update(|file| {
-            if should_adopt(file) {
-                self.apply_epoch(file, epoch);
-            }
-        })
-        .await
     }
 
-    /// Updates the file content for a new epoch: detects a rollback, computes the slices to clean up, records former
-    /// members, and resets the vote and the streaming progress.
-    fn apply_epoch(&self, file: &mut EpochFile, epoch: &Epoch) {
-        let before = self.epoch_of(file);
-        debug_assert!(self.is_writing.get(), "an epoch is adopted only through a durable update");
-        let me = self.config.own_name();
-        let was_member = self.role_of(file) == Role::Member && before.era == epoch.era;
-        let own = epoch.member(me).filter(|member| member.matches_directory(&format_node_id(self.node_uuid)));
-        // The directory is rolled back if the member is known to have stored a later epoch than the directory has. A
-        // joining node passes this check, because it is not known to have stored any earlier epoch.
-        file.is_rolled_back |= own.is_some_and(|member| member.had > before.number);
-        let slices = |epoch: &Epoch| {
-            let (placement, node) = placement_with_id(epoch, me)?;
-            Some(placement.slices_of(node?))
-        };
-        // After a skipped epoch, or after epoch 0 with its changes of the settings, it is unknown which slices this
-        // node has held. All slices are then candidates for cleanup.
-        let is_next = before.number > 0 && before.number + 1 == epoch.number;
-        file.to_clean.union(&match slices(&before) {
-            _ if !was_member => Slices::NONE,
-            Some(slices) if is_next => slices,
-            _ => Slices::ALL,
-        });
-        // A removed node cleans up nothing, because its rows may be all that is left of some write.
-        file.to_clean.subtract(&slices(epoch).filter(|_| own.is_some()).unwrap_or(Slices::ALL));
-        file.former.extend(before.members().map(|member| member.name.clone()).filter(|_| was_member));
-        file.former.retain(|name| epoch.member(name).is_none());
-        file.former.drain(..file.former.len().saturating_sub(MEMBERS_MAX));
-        file.epoch = Some(epoch.clone());
-        file.vote = Default::default();
-        file.streamed.clear();
-        // Clients' writes arrive from now on, so a later start could not tell that the node has joined empty.
-        let is_joining = epoch.next.is_some() && own.is_some_and(|member| member.since == epoch.number);
-        if is_joining && self.sum(|status| status.data_bytes) == 0 {
-            file.streamed.extend((0..self.shards).map(|shard| (shard, StreamProgress::default())));
+    fn reform(&self) -> Reform {
+        match (self.config.reconfig.reforms, self.file.borrow().is_reformed) {
+            (false, _) => Reform::Absent,
+            (true, false) => Reform::Pending,
+            (true, true) => Reform::Spent,
         }
     }
 
@@ -337,6 +277,11 @@ impl EpochState {
         let now = self.rt.now();
         let state = if epoch.next.is_some() { "moving" } else { "calm" };
         self.logger.info(&format!("epoch {}: {state}: {}", epoch.number, epoch.what));
+        let is_new_cluster = before.epoch.as_ref().map(|before| before.era) != Some(epoch.era);
+        // The summary of the event loop is from before the new cluster.
+        self.peer_summary.borrow_mut().is_rolled_back &= !is_new_cluster;
+        self.refusal.take();
+        self.new_addresses.take();
         let first = if self.role_of(before) == Role::Member { now } else { now + JOINER_FENCE_DELAY };
         let mut core_progress = self.core_progress.borrow_mut();
         core_progress.fence_window = (first, now + WATERMARK_TIMEOUT + self.config.timeout);
@@ -346,11 +291,11 @@ impl EpochState {
         core_progress.is_drained = false;
         let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
         core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
-        self.broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back));
+        self.broadcast(EpochMsg::Adopt(epoch, Role::of(&self.config, self.node_uuid, &self.file.borrow())));
     }
 
     /// Has the event loop send a message to all cores.
-    fn broadcast(&self, message: EpochMsg) {
+    pub(super) fn broadcast(&self, message: EpochMsg) {
         self.calls.push(move |(reconfig, parts)| reconfig.broadcast(parts, &message));
     }
 
@@ -370,7 +315,7 @@ impl EpochState {
     /// news, then performs the operation, and returns this node's report.
     pub(super) async fn handle_request(
         self: &Rc<Self>,
-        EpochRequest { epoch, wish: operation }: EpochRequest,
+        EpochRequest { epoch, wish: operation, is_survey }: EpochRequest,
     ) -> Result<NodeReport, String> {
         self.wait_for_core_reports().await;
         self.learn(&epoch).await?;
@@ -381,34 +326,53 @@ impl EpochState {
                 None
             }
             EpochOp::Vote(ballot, value) => {
-                let vote = |file: &mut EpochFile| {
-                    let own = self.epoch_of(file);
-                    let is_voter = own.voters().any(|member| member.name == self.config.own_name());
-                    if (own.era, own.number) != (epoch.era, epoch.number)
-                        || !is_voter
-                        || self.role_of(file) != Role::Member
-                    {
-                        return None;
-                    }
-                    // In epoch 0, the proposer knows only the identities that it has met itself. Do not vote if they
-                    // contradict those that this node knows.
-                    let is_known = |member: &MemberConfig| {
-                        member.node.is_empty()
-                            || own.member(&member.name).is_some_and(|known| known.matches_directory(&member.node))
-                    };
-                    if own.number == 0 && !epoch.voters().all(is_known) {
-                        return None;
-                    }
-                    if file.vote.0 != own.era {
-                        file.vote = (own.era, Acceptor::default());
-                    }
-                    file.vote.1.handle(ballot, value.map(|value| *value));
-                    Some(file.vote.1.clone())
-                };
-                self.update(vote).await?
+                self.update(|file| self.vote(file, &epoch, ballot, value.map(|value| *value))).await?
             }
         };
-        Ok(NodeReport { vote, ..self.report(&epoch) })
+        // A report must not deny an epoch that is being stored, or its reader might found another cluster.
+        while is_survey && self.is_writing.get() {
+            self.rt.sleep(POLL_INTERVAL).await;
+        }
+        self.has_met_newcomer.update(|has_met| has_met || is_survey && epoch.era != self.epoch().era);
+        let start = is_survey.then(|| Box::new(self.start_report()));
+        Ok(NodeReport { vote, start, ..self.report(&epoch) })
+    }
+
+    /// Acts as the Paxos acceptor for the successor of `epoch`. Returns its new state, or `None` if it may not vote.
+    fn vote(
+        &self,
+        file: &mut EpochFile,
+        epoch: &Epoch,
+        ballot: Ballot,
+        value: Option<Epoch>,
+    ) -> Option<Acceptor<Epoch>> {
+        let own = file.epoch.as_ref().filter(|own| (own.era, own.number) == (epoch.era, epoch.number))?;
+        let seat = self.seat_in(own)?;
+        if !own.voters().any(|voter| voter == seat) || !matches!(self.role_of(file), Role::Member | Role::Moving) {
+            return None;
+        }
+        if file.vote.0 != epoch.era {
+            file.vote = (epoch.era, Acceptor::default());
+        }
+        file.vote.1.handle(ballot, value);
+        Some(file.vote.1.clone())
+    }
+
+    fn start_report(&self) -> StartReport {
+        let file = self.file.borrow();
+        let peer_summary = self.peer_summary.borrow();
+        let (age_ms, purged_ms) = peer_summary.tombstone_times_ms;
+        StartReport {
+            settings: self.config.provisional_epoch().list,
+            joins: self.config.reconfig.waits,
+            reform: self.reform(),
+            epoch: file.epoch.clone(),
+            backup: file.backup.clone(),
+            old_list: file.old_list.clone(),
+            age_ms,
+            purged_ms,
+            up: peer_summary.up.clone(),
+        }
     }
 
     async fn wait_for_core_reports(&self) {
@@ -428,7 +392,7 @@ impl EpochState {
             number: own.number,
             is_member: self.role() == Role::Member,
             is_free: self.is_unattached() || self.core_progress.borrow().is_drained,
-            is_partial: self.peer_summary.borrow().has_incomplete_replica,
+            is_partial: self.peer_summary.borrow().has_rows_under_way,
             has_handed_over: self.has_finished_streaming(),
             unclean: self.file.borrow().to_clean.clone(),
             data_bytes: self.sum(|status| status.data_bytes),
@@ -441,6 +405,7 @@ impl EpochState {
             quorums: (config.chosen_quorums.write.unwrap_or(1), config.chosen_quorums.read.unwrap_or(1)),
             zone: config.topology.members()[config.me.index()].zone.clone(),
             vote: None,
+            start: None,
             later: (own.number > theirs.number).then_some(own),
         }
     }
@@ -485,6 +450,7 @@ impl EpochState {
         self.peer_summary.replace(peer_summary);
         self.advance_cores();
         self.start_due_tasks();
+        self.advance_start();
         if self.last_write_failed.get() {
             self.spawn_task("restore".to_owned(), WRITE_RETRY_DELAY, async |state| {
                 // A failure has been logged, and the write is retried later.

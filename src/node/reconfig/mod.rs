@@ -13,6 +13,7 @@
 //! are streamed only after the fence, so every request that this node accepts from then on also has a quorum in the new
 //! configuration.
 //!
+//! `reconfig::start` gets a node its first epoch.
 //! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and
 //! completes changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows, unless
 //! `reconfig::pulling` fetches them. The rules are in `cluster::epoch`, `cluster::change`, `cluster::vote`,
@@ -24,6 +25,7 @@ mod joiner_wait;
 mod proposer;
 mod pulling;
 mod rpc;
+mod start;
 mod streaming;
 mod transfer;
 
@@ -39,7 +41,6 @@ use super::core::outbox::{Handover, Outbox};
 use super::messages::address::ReplyTo;
 use super::messages::epoch::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
-use super::peer::membership::member_table::Role;
 use super::shards::{Barrier, Shards};
 use super::shared::counters::{Metric, Snapshot};
 use super::shared::failure::Failure;
@@ -52,6 +53,7 @@ use crate::base::time::Instant;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::cluster::change::ChangeRequest;
 use crate::cluster::epoch::Epoch;
+use crate::cluster::formation::Role;
 use crate::cluster::placement::Placement;
 use crate::data_dir::epoch_file::EpochFile;
 use crate::node::core::ClusterState;
@@ -127,20 +129,28 @@ impl Reconfig {
     }
 
     /// Initialises the state from the content of `EPOCH` at startup. The stored epoch is fenced at once.
-    pub(crate) fn begin(&mut self, shards: &mut Shards, cluster: &ClusterState, epoch_file: EpochFile) {
+    pub(crate) fn begin(
+        &mut self,
+        shards: &mut Shards,
+        cluster: &ClusterState,
+        epoch_file: EpochFile,
+        has_old_members: bool,
+    ) {
         self.min_epoch = epoch_file.number();
         self.status.drained_epoch = self.min_epoch;
         set_clock_origin(shards, &cluster.peers);
         if shards.rt.core() == 0 {
-            self.epoch_state = Some(EpochState::new(shards, cluster, epoch_file, &self.calls));
+            let epoch_state = EpochState::new(shards, cluster, epoch_file, &self.calls);
+            epoch_state.has_old_members.set(has_old_members);
+            self.epoch_state = Some(epoch_state);
         }
     }
 
-    /// Writes `EPOCH` if this start has changed its content, which records whether the start had `-reform`. It must
-    /// finish before any request is served.
-    pub(crate) async fn record_start(&self) -> Result<(), String> {
+    /// Completes the stored state with the slices that are `dirty` in any shard. It must finish before any request is
+    /// served.
+    pub(crate) async fn record_start(&self, dirty: &Slices) -> Result<(), String> {
         match &self.epoch_state {
-            Some(epoch_state) => epoch_state.record_start().await,
+            Some(epoch_state) => epoch_state.record_start(dirty).await,
             None => Ok(()),
         }
     }
@@ -190,7 +200,8 @@ impl Reconfig {
                 return epoch_state.sync_epoch_with(name);
             }
             (EpochMsg::CoreEpochStatus(_) | EpochMsg::EpochMismatch(_), None) => return,
-            (EpochMsg::Adopt(epoch, is_rolled_back), _) => self.adopt(parts, Rc::new(epoch), is_rolled_back),
+            (EpochMsg::Adopt(epoch, role), _) => self.adopt(parts, Rc::new(epoch), role),
+            (EpochMsg::StartRefused(refusal), _) => parts.cluster.members.serving.start_refusal = refusal,
             (EpochMsg::SetPartitioner(partitioner), _) => {
                 parts.shards.shared.set_partitioner(partitioner);
                 parts.cluster.peers.set_partitioner(partitioner);
@@ -219,9 +230,8 @@ impl Reconfig {
 
     /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous
     /// epoch, and begins to connect to the joining nodes.
-    fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
+    fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, role: Role) {
         let cluster = &mut *parts.cluster;
-        let role = cluster.members.role_in(&cluster.peers, &epoch, is_rolled_back);
         let was_member = cluster.peers.member_table.role == Role::Member;
         let joiners = cluster.members.on_epoch_change(&mut cluster.peers, parts.net, &epoch, role);
         if let Some(member) = cluster.peers.member_table.own_member().filter(|_| !was_member) {
@@ -303,6 +313,7 @@ impl Reconfig {
             && cluster.members.serving.drain_step.is_none();
         if let Some(epoch_state) = &self.epoch_state {
             epoch_state.poll(peer_summary(cluster));
+            cluster.members.may_have_foreign_rows = epoch_state.may_have_foreign_rows();
         }
         self.status = status.clone();
         if self.reported_status.as_ref() != Some(&status) {
@@ -326,6 +337,7 @@ impl Reconfig {
             return false;
         }
         self.old_placements.push((cluster.members.placement.number, Rc::downgrade(&cluster.members.placement)));
+        cluster.peers.check_clock_skew();
         cluster.members.switch_placement(&cluster.peers);
         set_clock_origin(parts.shards, &cluster.peers);
         parts.outbox.handovers.push_back(Handover::PlacementChanged);
@@ -424,11 +436,11 @@ fn peer_summary(cluster: &ClusterState) -> PeerSummary {
     let peers = &cluster.peers;
     let up = peers.member_table.others.iter().filter(|node| peers.is_reachable(**node));
     PeerSummary {
-        identities: cluster.members.known_members.identities.clone(),
         up: up.map(|node| peers.member_table.name(*node).to_owned()).collect(),
-        has_incomplete_replica: cluster.members.has_incomplete_replica(&cluster.peers),
+        has_rows_under_way: cluster.members.has_rows_under_way(),
+        are_upgraded: peers.member_table.others.iter().all(|node| peers.runs_this_release(*node)),
         not_serving_reason: cluster.members.may_serve(&cluster.peers, false).err().map(|not| not.why),
-        is_list_confirmed: cluster.members.serving.is_list_confirmed,
+        tombstone_times_ms: cluster.members.rollback_guard.tombstone_times_ms(),
         is_rolled_back: cluster.members.rollback_guard.is_rolled_back(),
     }
 }

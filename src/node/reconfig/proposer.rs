@@ -9,7 +9,7 @@
 //! The remaining work always follows from what is on the disks, so any member can continue for a proposer that has
 //! died. It does no harm if two members do so at once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use crate::cluster::change::{
     ChangeError, ChangePlan, ChangeRequest, NodeReports, ReportFailure, no_majority, plan_balanced, plan_change,
     token_search,
 };
-use crate::cluster::epoch::Epoch;
+use crate::cluster::epoch::{Epoch, MemberConfig};
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, NodeReport};
+use crate::cluster::formation::Role;
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::{Ballot, PhaseResult, votes_needed};
-use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::task::Oneshot;
 use crate::store::compaction::pace::Pace;
 
@@ -53,7 +53,11 @@ impl EpochState {
         epoch: &Epoch,
         operation: EpochOp,
     ) -> NodeReports {
-        let request = EpochRequest { epoch: epoch.clone(), wish: operation };
+        self.send_request(names, EpochRequest::new(epoch.clone(), operation)).await
+    }
+
+    /// Like [`EpochState::send_rpcs`], with any request.
+    pub(super) async fn send_request(self: &Rc<Self>, names: BTreeSet<&String>, request: EpochRequest) -> NodeReports {
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
         let start_rpc = |name: &String| {
             let name = name.clone();
@@ -89,16 +93,14 @@ impl EpochState {
         });
     }
 
-    /// Returns the current epoch if this node may propose changes: it must be a member and, in epoch 0, must be
-    /// serving.
+    /// Returns the current epoch if this node is a member, and so may propose changes.
     fn epoch_for_proposal(&self) -> Result<Epoch, ChangeError> {
         match (self.role(), &self.peer_summary.borrow().not_serving_reason) {
-            (Role::Member, Some(why)) if self.file.borrow().number() == 0 => {
-                Err(ChangeError::Refused(format!("ask another member: {why}")))
-            }
             (Role::Member, _) => Ok(self.epoch()),
-            (Role::RolledBack, Some(why)) => Err(ChangeError::Refused(format!("ask another member: {why}"))),
-            _ => Err(ChangeError::Refused(format!("{} is no member: ask one that is", self.config.own_name()))),
+            (Role::Waiting | Role::NotMember, _) | (_, None) => {
+                Err(ChangeError::Refused(format!("{} is no member: ask one that is", self.config.own_name())))
+            }
+            (_, Some(why)) => Err(ChangeError::Refused(format!("ask another member: {why}"))),
         }
     }
 
@@ -106,6 +108,13 @@ impl EpochState {
     /// was started, and the plan as JSON.
     pub(super) async fn execute_change(self: &Rc<Self>, change: ChangeRequest) -> Result<(bool, String), ChangeError> {
         let change = change.normalized()?;
+        if self.config.lists_only_itself() && !change.add.is_empty() {
+            return Err(ChangeError::Refused(format!(
+                "with its settings, {} would serve as a new store after losing its disk: restart it with -join and no \
+                 -peers, and keep those settings",
+                self.config.own_name()
+            )));
+        }
         let (current, planned) = loop {
             let current = self.epoch_for_proposal()?;
             let names = current
@@ -113,7 +122,10 @@ impl EpochState {
                 .map(|member| &member.name)
                 .chain(change.joining_nodes())
                 .filter(|_| current.next.is_none());
-            let reports = self.send_rpcs(names.collect(), &current, EpochOp::Report).await;
+            // `force` admits a directory with rows, and only a survey tells how old they are.
+            let request =
+                EpochRequest { is_survey: change.force, ..EpochRequest::new(current.clone(), EpochOp::Report) };
+            let reports = self.send_request(names.collect(), request).await;
             let planned = self.plan_change(&current, &change, &reports).await;
             // A report may have brought a later epoch, for which the plan is void.
             if self.epoch().number == current.number {
@@ -171,6 +183,9 @@ impl EpochState {
         if current.next.is_none() {
             return Err(ChangeError::Refused(format!("epoch {}: nothing moves", current.number)));
         }
+        if current.is_forced {
+            return Err(ChangeError::Refused(format!("epoch {}: a -reform cannot be cancelled", current.number)));
+        }
         let proposal = current.next_stable(false);
         match self.run_paxos(&current, Some(&proposal)).await? {
             decided if (decided.number, &decided.what) != (proposal.number, &proposal.what) => {
@@ -183,7 +198,11 @@ impl EpochState {
     /// Runs Paxos for the epoch after `current`, and returns the decided epoch, or a later one if this node learns of
     /// it meanwhile. `proposal` is the value to propose if no acceptor has accepted another. If it is `None`, only a
     /// value that has already been accepted is completed.
-    async fn run_paxos(self: &Rc<Self>, current: &Epoch, proposal: Option<&Epoch>) -> Result<Epoch, ChangeError> {
+    pub(super) async fn run_paxos(
+        self: &Rc<Self>,
+        current: &Epoch,
+        proposal: Option<&Epoch>,
+    ) -> Result<Epoch, ChangeError> {
         let all = current.list.seats.len();
         let needed = votes_needed(
             all,
@@ -236,10 +255,13 @@ impl EpochState {
         value: Option<&Epoch>,
     ) -> (PhaseResult<Epoch>, usize) {
         let operation = EpochOp::Vote(ballot, value.cloned().map(Box::new));
-        let reports = self.send_rpcs(current.voters().map(|member| &member.name).collect(), current, operation).await;
-        let votes = reports
-            .into_iter()
-            .filter_map(|(name, report)| report.ok().filter(|report| report.is_from_member(current, &name))?.vote);
+        let voters: BTreeMap<String, &MemberConfig> =
+            current.voters().map(|member| (self.address_of(member), member)).collect();
+        let reports = self.send_rpcs(voters.keys().collect(), current, operation).await;
+        let votes = reports.into_iter().filter_map(|(name, report)| {
+            let report = report.ok().filter(|report| (report.era, report.number) == (current.era, current.number))?;
+            report.vote.filter(|_| voters[&name].matches_directory(&report.node))
+        });
         let mut result = PhaseResult::new(ballot);
         let mut responses = 0;
         for vote in votes {
@@ -249,19 +271,24 @@ impl EpochState {
         (result, responses)
     }
 
+    /// Returns the name under which a member answers, which differs from that in the epoch while it moves.
+    fn address_of(&self, member: &MemberConfig) -> String {
+        self.new_addresses.borrow().get(&member.node).unwrap_or(&member.name).clone()
+    }
+
     /// Announces a decided epoch. Leaving nodes are told first so that they can finish their requests, and joining
     /// nodes because the others will connect to them. A node that is not reached learns of it through a handshake.
     async fn announce(self: &Rc<Self>, before: &Epoch, epoch: &Epoch) {
         self.await_drains(before, epoch).await;
         self.send_rpcs(epoch.joining_members().map(|member| &member.name).collect(), epoch, EpochOp::Report).await;
-        let all = before.members().chain(epoch.voters()).map(|member| &member.name);
+        let all: Vec<String> = before.members().chain(epoch.voters()).map(|member| self.address_of(member)).collect();
         // A failure to write has been logged, and the other members will report the epoch again.
         self.learn(epoch).await.ok();
-        self.send_rpcs(all.collect(), epoch, EpochOp::Report).await;
+        self.send_rpcs(all.iter().collect(), epoch, EpochOp::Report).await;
     }
 
     /// Starts the background tasks that the current state calls for: ending a joint epoch, completing an open vote,
-    /// asking to join, and replacing the members named by `-accept-member`.
+    /// and asking to join.
     pub(super) fn start_due_tasks(self: &Rc<Self>) {
         let options = &self.config.reconfig;
         let (is_joint, has_open_vote) = {
@@ -286,9 +313,6 @@ impl EpochState {
                     )
                     .await;
             });
-        }
-        if self.file.borrow().number() > 0 {
-            options.accept.iter().for_each(|name| self.replace_if_down(name.clone()));
         }
     }
 
@@ -322,6 +346,7 @@ impl EpochState {
             };
             if senders.iter().all(is_done) {
                 let mut stable = current.next_stable(true);
+                stable.history_from_ms = stable.history_from_ms.min(self.rt.wall_ms());
                 senders.iter().for_each(|name| stable.record_persisted_epoch(name));
                 // If the vote fails, the next iteration tries again.
                 self.run_paxos(&current, Some(&stable)).await.ok();
@@ -346,20 +371,8 @@ impl EpochState {
         self.spawn_change(ChangeRequest { add: vec![name], ..ChangeRequest::default() });
     }
 
-    /// Applies `-accept-member` after epoch 0: while the member is down, tries to replace it, which succeeds if it has
-    /// come back with another data directory.
-    fn replace_if_down(self: &Rc<Self>, name: String) {
-        if !self.peer_summary.borrow().up.contains(&name) {
-            self.spawn_change(ChangeRequest {
-                replace: [(name.clone(), name)].into(),
-                force: true,
-                ..ChangeRequest::default()
-            });
-        }
-    }
-
     /// Executes a membership change in the background. No client waits for the result, so a refusal is only logged.
-    fn spawn_change(self: &Rc<Self>, change: ChangeRequest) {
+    pub(super) fn spawn_change(self: &Rc<Self>, change: ChangeRequest) {
         let what = change.description();
         self.spawn_task(what.clone(), STANDBY_DELAY, async move |state| {
             if let Err(ChangeError::Bad(why) | ChangeError::Refused(why) | ChangeError::NotApplied(why)) =

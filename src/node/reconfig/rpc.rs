@@ -11,13 +11,13 @@ use std::time::Duration;
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::cluster::change::ReportFailure;
+use crate::cluster::formation::Role;
 use crate::http::Method;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::server::status::Status;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::describe_refusal;
-use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::node::shared::task::Oneshot;
 use crate::rt::net::{Net, Token};
@@ -192,7 +192,7 @@ impl OpenRpc {
         match head.status {
             101 => {}
             status if status == Status::NotFound.code() => {
-                return Err(ReportFailure::other("it runs alone: start it with -join"));
+                return Err(ReportFailure::other("it runs alone: start it with -peers or -join"));
             }
             status => return Err(ReportFailure::Other(describe_refusal(status, head.body))),
         }

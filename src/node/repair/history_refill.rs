@@ -1,21 +1,16 @@
 //! Fetches the history of a shard that has lost rows, to a gap or with its disk, once it has the current ones again.
 //!
 //! All other replicas are asked, because each may have a row that only this one shared with it.
-//!
-//! A shard whose keys have got other replicas through the settings asks all members instead, because the past stays
-//! where it was written (docs/decisions/0052-changed-settings.md).
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::sources::{Progress, Source, Sources};
 use super::{RepairParts, RepairTask};
-use crate::base::history::list_change::PastLocation;
 use crate::base::history::{DisplacedRequest, PageEnd};
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::task::TRANSFER_DUTY_CYCLE;
 use crate::store::Store;
-use crate::store::history::transfer::RECEIVED_POSITION;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::history::HistoryMessage;
 
@@ -34,7 +29,6 @@ struct Plan {
     shard: u16,
     shard_count: u16,
     lost_ms: u64,
-    location: PastLocation,
     sources: Sources,
 }
 
@@ -60,19 +54,11 @@ impl Refill {
         }
         let (at, store) =
             core.shards.open().find(|(_, store)| store.history.coverage().refill_before_ms().is_some())?;
-        // A vote may have removed members, or the rows that they no longer replicate.
-        let has_voted = core.cluster.members.placement.number > 0;
-        let location = if has_voted { PastLocation::Unknown } else { store.history.coverage().suspension().current };
-        let sources = match location {
-            PastLocation::Unknown => Sources::of(core, at)?,
-            _ => Sources::among(core, at, |_| true)?,
-        };
         let plan = Plan {
             shard: core.shards.first() + at as u16,
             shard_count: core.shards.owners.shards(),
             lost_ms: store.history.coverage().refill_before_ms()?,
-            location,
-            sources,
+            sources: Sources::of(core, at)?,
         };
         Some(Refill { store: Rc::clone(store), plan, progress: Progress::default() })
     }
@@ -89,13 +75,10 @@ impl Refill {
     }
 
     async fn fetch_page(&mut self, task: &RepairTask, Source { node, shard }: Source) -> Option<()> {
-        let Plan { shard: own_shard, shard_count, lost_ms, location, .. } = self.plan;
+        let Plan { shard: own_shard, shard_count, lost_ms, .. } = self.plan;
         let after = self.progress.after.clone().unwrap_or_default().into_vec();
-        let is_unknown = location == PastLocation::Unknown;
-        // The usual last page counts the source's own suspension as a loss, so a further one asks what it has received.
-        let limits_reach = is_unknown || after == RECEIVED_POSITION;
         let response = task.ask(move |cluster| {
-            let slices = cluster.members.shared_slices(if is_unknown { node } else { cluster.members.config.me });
+            let slices = cluster.members.shared_slices(node);
             let request = Box::new(DisplacedRequest { shard, slices, after });
             cluster.peers.ask(node, None, &Message::History(HistoryMessage::Request(request)))
         });
@@ -106,11 +89,10 @@ impl Refill {
             return None;
         }
         let own = page.filtered(|key| self.store.partitioner().hash(key).shard(shard_count) == own_shard);
-        self.store.keep_displaced(&own, if limits_reach { lost_ms } else { 0 }).await.ok()?;
+        self.store.keep_displaced(&own, lost_ms).await.ok()?;
         match own.end {
             PageEnd::Resume(position) => self.progress.advance(Some(position.into())),
-            PageEnd::Since(_) if limits_reach || location == PastLocation::InPlace => self.progress.advance(None),
-            PageEnd::Since(_) => self.progress.advance(Some(RECEIVED_POSITION.into())),
+            PageEnd::Since(_) => self.progress.advance(None),
         }
         Some(())
     }

@@ -153,7 +153,8 @@ impl ReplicaRepair {
     /// slices and restarts range repair and the refill of history.
     pub(crate) fn on_placement_change(&mut self, cluster: &ClusterState) {
         for hints in &mut self.hints {
-            hints.drop_obsolete_dirty_slices(&cluster.members);
+            hints.follow_directories(cluster);
+            hints.drop_obsolete_dirty_slices(cluster);
             hints.drop_streamed_dirty_slices(cluster);
             hints.mark_returned_members(cluster);
         }

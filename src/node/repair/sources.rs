@@ -24,21 +24,12 @@ impl Sources {
     /// Returns the sources of the local shard with this index. Returns `None` if there are none, if one of them is not
     /// up, or if this node is not serving.
     pub(super) fn of(core: &RepairParts<'_>, shard_index: usize) -> Option<Sources> {
-        Sources::among(core, shard_index, |node| !core.cluster.members.shared_slices(node).is_empty())
-    }
-
-    /// Like [`Sources::of`], with any choice of the other members.
-    pub(super) fn among(
-        core: &RepairParts<'_>,
-        shard_index: usize,
-        is_source: impl Fn(NodeId) -> bool,
-    ) -> Option<Sources> {
         let RepairParts { repair, shards, cluster, .. } = core;
         cluster.members.may_serve(&cluster.peers, false).ok()?;
         let ours = shards.first() + shard_index as u16;
         let mut list = Vec::new();
         for node in cluster.peers.member_table.nodes() {
-            if node == cluster.members.config.me || !is_source(node) {
+            if node == cluster.members.config.me || cluster.members.shared_slices(node).is_empty() {
                 continue;
             }
             if cluster.peers.state(node) != PeerState::Up {

@@ -12,6 +12,7 @@ use std::io;
 use super::requests::with_message;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
 use crate::base::time::Instant;
+use crate::cluster::formation::Role;
 use crate::cluster::standing::PONGS_TO_RETURN_FLAPPING;
 use crate::node::core::ClusterState;
 use crate::node::core::outbox::{Handover, Outbox};
@@ -78,9 +79,6 @@ pub(crate) struct InboundLink {
     peer: InboundPeer,
     /// True if the peer has proven that it knows the cluster secret, or if there is none.
     is_authenticated: bool,
-    /// True once the peer has reported whether it still has rows to send to this node. Until then its reads are
-    /// refused, because a key that is absent here may exist elsewhere.
-    peer_has_reported: bool,
     state: LinkState,
     interest: Interest,
     /// The maximum number of bytes of replies that the peer may leave unread.
@@ -160,7 +158,6 @@ impl InboundLink {
         InboundLink {
             token,
             is_authenticated: peer.proofs.is_none(),
-            peer_has_reported: false,
             state: LinkState::Serving,
             peer,
             interest: Interest { read: true, write: false },
@@ -387,7 +384,7 @@ impl InboundLink {
             Message::Ping
             | Message::Watch(WatchMessage::StatusRequest | WatchMessage::TopRequest)
             | Message::Paxos(PaxosMessage::Cas { .. }) => {}
-            _ if context.cluster.members.awaits_moved_members() => return Err(RefusalReason::Closed),
+            _ if context.cluster.peers.member_table.role == Role::Forming => return Err(RefusalReason::Closed),
             _ if self.watermark.oldest < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
         }
@@ -409,17 +406,13 @@ impl InboundLink {
         if wants_values && self.peer.unsent.len() >= self.unsent_bytes_max {
             return Err(RefusalReason::Busy);
         }
-        self.peer_has_reported = self.peer_has_reported
-            || context.cluster.members.may_answer_reads_from(&context.cluster.peers, &self.peer.name);
         if let Message::Ping = message {
             self.pong(context, id);
             return Ok(());
         }
-        let peer_has_reported = self.peer_has_reported;
         let peer_epoch = self.watermark.newest;
         let writer = &mut self.reply_writer(id);
         match message {
-            _ if reads && !peer_has_reported => Err(RefusalReason::Partial),
             _ if context.is_stopping => Err(RefusalReason::Closed),
             Message::Write { rows } => context.write(writer.request_id, rows, PromiseCheck::Ignore),
             Message::Read { key, digest_only } => context.read(writer, key, *digest_only, PromiseCheck::Ignore),
@@ -432,7 +425,7 @@ impl InboundLink {
                 Ok(())
             }
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
-            Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported, peer_epoch),
+            Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_epoch),
             _ => Err(RefusalReason::Unsupported),
         }
     }

@@ -112,7 +112,7 @@ impl LinkContext<'_> {
     }
 
     /// Stores the row of a fast write if this replica has nothing as new, and confirms that before the row is durable.
-    /// `is_in_step` is true if the peer has reported its pending rows, and knows the same epoch as this core.
+    /// `is_in_step` is true if the peer knows the same epoch as this core.
     fn accept_if_newest(
         &mut self,
         writer: &mut ReplyWriter<'_>,
@@ -180,21 +180,19 @@ impl LinkContext<'_> {
         may_validate
     }
 
-    /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported
-    /// whether it still has rows to send to this node, and `peer_epoch` is the latest epoch that it knows.
+    /// Executes a Paxos message or a query for the newest version. `peer_epoch` is the latest epoch that the peer
+    /// knows.
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,
         message: &PaxosMessage<'_>,
-        peer_has_reported: bool,
         peer_epoch: u64,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
-        let is_in_step = peer_has_reported && peer_epoch == self.cluster.members.placement.number;
+        let is_in_step = peer_epoch == self.cluster.members.placement.number;
         match *message {
             PaxosMessage::VersionQuery { horizon, ref keys } => {
-                let bootstrapping = !peer_has_reported
-                    || keys.iter().any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
+                let bootstrapping = keys.iter().any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
                 if let Some(bound) = self.shards.newest_version(keys, horizon, bootstrapping, reply_to) {
                     with_message(&Reply::VersionBound(bound), false, |message| writer.send(message));
                 }

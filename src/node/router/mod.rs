@@ -20,7 +20,6 @@ use super::reconfig::{CoreParts, Reconfig};
 use super::repair::{RepairParts, ReplicaRepair};
 use super::watch::Watches;
 use crate::base::limits::LOOP_ITERATION_BUDGET;
-use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::rt::net::Net;
 
@@ -51,10 +50,7 @@ impl Router {
             }
             CoreRequest::FastStep(step) => coordinator.run_fast_step(core, reply_to, step.0, step.1),
             CoreRequest::Local(request) => core.shards.serve(reply_to, request),
-            CoreRequest::Backup(request) => {
-                let unsent = core.members().map_or(Slices::NONE, |members| repair.unsent_slices(members));
-                admin.backups.execute(core, reply_to, *request, unsent);
-            }
+            CoreRequest::Backup(request) => admin.backups.execute(core, reply_to, *request),
             CoreRequest::ClusterStatus => admin.query_cluster_status(core, reply_to),
             CoreRequest::NodeStatus => admin.report_status(core, reply_to),
             CoreRequest::NodeTop => {

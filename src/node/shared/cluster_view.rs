@@ -20,6 +20,10 @@ pub(crate) struct RollbackState {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "outrun")]
     pub is_rolled_back: bool,
+    /// True if the directory has had this file since before it was a member. Any other counter that a peer has seen
+    /// then belongs to another copy of the directory, such as an earlier restore of the same backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_first_counter: bool,
 }
 
 /// The state of the cluster as one core sees it, or as all cores of the node see it together.
@@ -36,6 +40,10 @@ pub(crate) struct ClusterView {
     pub no_quorum: bool,
     /// True if this node is not a member.
     pub not_member: bool,
+    /// True if the core does not route requests as a member, which it also does not while the node starts.
+    pub not_routing: bool,
+    /// True if this node is being filled, and most members can serve without it.
+    pub filling: bool,
     /// True if this node is about to leave the cluster.
     pub leaving: bool,
     /// True if a member knows this node with another data directory, or if most members have another member list. No
@@ -57,8 +65,6 @@ pub(crate) struct ClusterView {
     pub has_dirty_slices: Vec<bool>,
     /// True if this core's shards have yet to hand over slices that this node no longer replicates.
     pub owes_slices: bool,
-    /// True if this node may have to send the slices that it has given up again. Only core 0 knows this.
-    pub relies_on_tombstones: bool,
 }
 
 /// The startup connectivity: how many of the other members have been reached, or waited for long enough, since the
@@ -95,6 +101,7 @@ impl ClusterView {
         self.no_local_replicas |= other.no_local_replicas;
         self.no_quorum |= other.no_quorum;
         self.not_member |= other.not_member;
+        self.filling |= other.filling;
         self.leaving |= other.leaving;
         self.refused |= other.refused;
         self.skewed |= other.skewed;
@@ -110,6 +117,7 @@ impl ClusterView {
         match worst {
             _ if self.not_member => "not_member",
             PeerStatus::Mismatch => "mismatch",
+            _ if self.refused => "mismatch",
             _ if self.joining => "joining",
             _ if self.skewed => "clock_skew",
             PeerStatus::Down => "degraded",
@@ -129,6 +137,7 @@ impl ClusterView {
             ("leaving", self.leaving),
             ("mismatch", is_mismatched),
             ("joining", self.joining),
+            ("filling", self.filling),
             ("no_quorum", self.no_quorum && !is_mismatched && !self.joining),
             ("no_local_replicas", self.no_local_replicas),
             ("clock_skew", self.skewed),

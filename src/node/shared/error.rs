@@ -11,12 +11,8 @@ pub(crate) enum NodeError {
     File { why: String, kind: Option<io::ErrorKind> },
     /// The file `EPOCH` is missing or invalid, so the node does not know what it has voted for.
     LostVotes(String),
-    /// The directory is a backup of a cluster with other members than those in the settings.
-    OtherMembers(String),
-    /// The settings would change a formed cluster, or run one of its members alone.
-    EditedList(String),
-    /// The members in the settings would return outdated rows to use.
-    OutdatedRows(String),
+    /// The directory belongs to a member of a cluster of several, and the settings name no other node.
+    MemberAlone(String),
     /// The node cannot listen on its addresses.
     Listen(io::Error),
     /// A core can no longer poll its sockets.
@@ -29,11 +25,7 @@ impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Open { shard, why, .. } => write!(f, "shard {shard} cannot be opened: {why}"),
-            Self::File { why, .. }
-            | Self::LostVotes(why)
-            | Self::OtherMembers(why)
-            | Self::EditedList(why)
-            | Self::OutdatedRows(why) => f.write_str(why),
+            Self::File { why, .. } | Self::LostVotes(why) | Self::MemberAlone(why) => f.write_str(why),
             Self::Listen(why) => write!(f, "cannot listen: {why}"),
             Self::Net(why) => write!(f, "cannot wait for its sockets: {why}"),
             Self::Log(why) => {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch_rpc::{EpochRequest, NodeReport};
 use crate::data_dir::backup::folder::BackupInfo;
-use crate::data_dir::backup::label::{BackupLabel, Restored};
+use crate::data_dir::backup::label::BackupLabel;
 use crate::data_dir::epoch_file::EpochFile;
 use crate::node::messages::purge::PurgeReport;
 use crate::node::peer::clock_bound::ClockFile;
@@ -60,7 +60,6 @@ fn the_files_of_backups_keep_their_field_names() {
         "format": 1, "name": "daily", "member": "a:1", "began_ms": 2, "files": [["NODE", 3]],
         "replication": replication,
     }));
-    assert_round_trip::<Restored>(&json!({"format": 1, "topology": "t", "replication": replication}));
     assert_round_trip::<BackupInfo>(&json!({
         "name": "daily", "path": "/p", "complete": true, "began_ms": 1, "files": 2, "bytes": 3, "leftover": false,
     }));

@@ -8,7 +8,6 @@ mod damage;
 mod node_config;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -93,14 +92,8 @@ pub(super) struct SimCluster {
     is_healed: bool,
     /// The node and the UUID of the disk that the operator is to declare lost.
     pub(super) declared_lost: Option<(u16, u128)>,
-    /// The configuration of a restored backup or of a restart with other settings, which overrides that of the plan.
+    /// The configuration of a restored backup, which overrides that of the plan.
     pub(super) settings: Option<(Topology, Replication)>,
-    /// The member lists with which some nodes are started by mistake.
-    pub(super) wrong_lists: BTreeMap<u16, Topology>,
-    /// True if the nodes that have no wrong list are started with `-reform`.
-    pub(super) reforms: bool,
-    /// What the names of all members begin with.
-    pub(super) name_prefix: &'static str,
 }
 
 struct Node {
@@ -126,8 +119,6 @@ struct Node {
     disks_lost: u16,
     /// The UUID of the backup from which the node was restored.
     restored_uuid: Option<u128>,
-    /// The peers whose new disks this node is configured to accept, until it has done so.
-    accepts: BTreeSet<u16>,
     /// True if a bit on the disk is to be flipped once the node has stopped gracefully.
     has_pending_flip: bool,
     /// True if the node is started with `-join`.
@@ -169,7 +160,6 @@ impl SimCluster {
             may_fail: false,
             disks_lost: 0,
             restored_uuid: None,
-            accepts: BTreeSet::new(),
             has_pending_flip: false,
         };
         let mut cluster = SimCluster {
@@ -183,9 +173,6 @@ impl SimCluster {
             is_healed: false,
             declared_lost: None,
             settings: None,
-            wrong_lists: BTreeMap::new(),
-            reforms: false,
-            name_prefix: "node",
         };
         cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
         for node in cluster.node_ids() {
@@ -214,26 +201,13 @@ impl SimCluster {
     }
 
     /// Kills a node, which comes back with an empty disk.
-    fn wipe(&mut self, node: u16) {
+    pub(super) fn wipe(&mut self, node: u16) {
         self.terminate(node, false);
         self.disk(node).empty();
         self.init_disk(node);
         self.correct_rules(node);
         self.node_mut(node).disks_lost += 1;
         self.node_mut(node).restored_uuid = None;
-    }
-
-    /// Kills a node, which comes back with an empty disk. All other nodes are restarted to accept the new disk, unless
-    /// there is an operator to replace the member.
-    pub(super) fn lose_disk(&mut self, node: u16) {
-        self.wipe(node);
-        let is_replaced = self.plan.changes.is_some();
-        for other in self.node_ids().filter(|other| *other != node && !is_replaced) {
-            self.node_mut(other).accepts = BTreeSet::from([node]);
-            if self.is_running(other) {
-                self.terminate(other, false);
-            }
-        }
     }
 
     /// Kills a node, which comes back with only the files of a backup.
@@ -254,15 +228,6 @@ impl SimCluster {
             return uuid;
         }
         u128::from(self.plan.seed) << 32 | u128::from(self.node(node).disks_lost) << 16 | u128::from(node)
-    }
-
-    /// True if `node` has stored the UUID of the new disk of `accepted`. Until then, the flag that accepts the disk
-    /// must stay set.
-    fn has_accepted(&self, node: u16, accepted: u16) -> bool {
-        let members = self.plan.options.dir.join("MEMBERS");
-        let bytes = self.disk(node).read_durable(&members).unwrap_or_default();
-        let uuid = format!("{:032x}", self.uuid(accepted));
-        String::from_utf8_lossy(&bytes).contains(&uuid)
     }
 
     pub(super) fn variation(&self) -> &Variation {
@@ -302,9 +267,6 @@ impl SimCluster {
     }
 
     fn boot(&mut self, node: u16) {
-        let mut accepts = self.node(node).accepts.clone();
-        accepts.retain(|accepted| !self.has_accepted(node, *accepted));
-        self.node_mut(node).accepts = accepts;
         if self.rng.u8(..4) > 0 {
             self.disk(node).heal();
             self.node_mut(node).may_fail = false;
@@ -340,9 +302,6 @@ impl SimCluster {
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
             let mut config = self.config(node, cores);
-            if let Some(cluster) = &mut config.cluster {
-                cluster.reconfig.reforms = self.reforms && !self.wrong_lists.contains_key(&node);
-            }
             self.variation().apply(&mut config, node, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
@@ -424,8 +383,6 @@ impl SimCluster {
         let fault = exits.iter().find_map(|exit| exit.clone().err());
         if let Some(why) = &fault
             && !of.may_fail
-            && !(self.wrong_lists.contains_key(&node)
-                && matches!(**why, NodeError::OutdatedRows(_) | NodeError::EditedList(_)))
         {
             return Err(Violation(format!("node {node} gave up: {why:?}")));
         }

@@ -1,11 +1,10 @@
 //! The names of the simulated nodes, and the cluster settings that they are started with. An initial member always gets
 //! the initial member list, whatever has been decided since.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{PORT, SimCluster, address};
-use crate::cluster::epoch::Epoch;
+use crate::cluster::epoch::{Configuration, Epoch};
 use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::{Member, Topology};
 use crate::data_dir::backup::label::Replication;
@@ -26,7 +25,7 @@ impl SimCluster {
     /// Returns the member name of a node. All names have the same length, so that they sort like the numbers.
     pub(in crate::sim) fn name(&self, node: u16) -> String {
         let digits = self.plan.nodes.to_string().len();
-        format!("{}{node:0digits$}:{PORT}", self.name_prefix)
+        format!("node{node:0digits$}:{PORT}")
     }
 
     /// Returns the number and the member name of each node.
@@ -50,13 +49,10 @@ impl SimCluster {
         self.node_mut(node).is_joining = true;
     }
 
-    /// Kills a node and empties its disk. The first `old_members` nodes accept the new disk from their next start on.
-    pub(in crate::sim) fn empty_new_member(&mut self, node: u16, old_members: u16) {
-        self.step(&format!("node {node} is emptied"));
-        self.wipe(node);
-        for other in 1..=old_members {
-            self.node_mut(other).accepts.insert(node);
-        }
+    /// Restarts the only member of a cluster with `-join`, without which it may not grow.
+    pub(in crate::sim) fn let_grow(&mut self, node: u16) {
+        self.node_mut(node).is_joining = true;
+        self.restart_at_once(node, false);
     }
 
     /// Isolates a node, so that the operator declares its disk lost although the node is still running.
@@ -106,7 +102,7 @@ impl SimCluster {
         node <= self.plan.initial_members() && self.node(node).disks_lost == 0
     }
 
-    /// Returns what the members of epoch 0 are started with.
+    /// Returns what the first members are started with.
     fn initial_settings(&self) -> (Topology, Replication) {
         self.settings.clone().unwrap_or_else(|| {
             let plan = &self.plan;
@@ -121,7 +117,7 @@ impl SimCluster {
     pub(in crate::sim) fn first_epoch(&self) -> Epoch {
         let node = |name: &str| self.node_ids().find(|node| self.name(*node) == name).map(|node| self.uuid(node));
         let (topology, replication) = self.initial_settings();
-        Epoch::first(0, &topology, replication.n, node)
+        Epoch::of(0, Configuration::of(&topology, replication.n, node))
     }
 
     /// Only a third of the seeds have full anti-entropy passes, which would hide the mistakes of routine ones.
@@ -129,26 +125,16 @@ impl SimCluster {
         self.plan.seed.is_multiple_of(3).then_some(Duration::from_secs(10))
     }
 
-    /// Returns the address of the node with this name, or a closed port if there is none.
-    fn address_of(&self, name: &str) -> SocketAddr {
-        match self.names().find(|(_, known)| known == name) {
-            Some((node, _)) => address(node),
-            None => SocketAddr::new(address(1).ip(), PORT + 1),
-        }
-    }
-
     pub(super) fn cluster_config(&self, node: u16) -> ClusterSettings {
         let plan = &self.plan;
         let is_joining = self.is_joining(node);
         let (initial, replication) = self.initial_settings();
         let topology = if is_joining { self.topology(&[node]) } else { initial };
-        let topology = self.wrong_lists.get(&node).cloned().unwrap_or(topology);
-        let addresses: AddressCache =
-            topology.members().iter().map(|member| vec![self.address_of(&member.name)]).collect();
+        let listed = self.names().filter(|(_, name)| topology.find(name).is_some());
+        let addresses: AddressCache = listed.map(|(node, _)| vec![address(node)]).collect();
         for other in self.node_ids() {
             addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
         }
-        let accept = self.node(node).accepts.iter().filter_map(|node| topology.find(&self.name(*node))).collect();
         // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
         // keys.
         let page_rows = plan.short_grace().map_or(3, |_| 16);
@@ -166,7 +152,6 @@ impl SimCluster {
             },
             gc_grace: plan.store_options().gc_grace,
             secrets: plan.secret.then(|| self.node(node).secrets.clone()),
-            accept,
             is_move_rate_given: false,
             reconfig: ReconfigOptions {
                 replication_factor: replication.n,

@@ -100,7 +100,7 @@ pub(in crate::sim) fn allowed(plan: &Plan) -> Vec<FaultAction> {
         (faults.full_disks, &[FaultAction::FillDisk, FaultAction::MakeRoom]),
         (faults.failing_disks, &[FaultAction::FailDisk]),
         (faults.rot, &[FaultAction::Rot, FaultAction::Rot, FaultAction::EndRot]),
-        (faults.new_disk, &[FaultAction::LoseDisk; 3]),
+        (faults.new_disk && plan.changes.is_some(), &[FaultAction::LoseDisk; 3]),
         (faults.flip, &[FaultAction::Flip; 3]),
         (plan.short_grace().is_some(), &[FaultAction::StayAway, FaultAction::Quiet]),
     ];

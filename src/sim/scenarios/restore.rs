@@ -11,7 +11,7 @@ use crate::checker::history::{self, Outcome, Record, RecordedOp};
 use crate::checker::transactions::call::{Call, CallResult};
 use crate::cluster::ring::Topology;
 use crate::data_dir::backup::label::{LABEL, Replication};
-use crate::data_dir::members_file;
+use crate::data_dir::epoch_file::{self, EpochFile};
 use crate::sim::cluster::SimCluster;
 use crate::sim::operator::Operator;
 use crate::sim::plan::Plan;
@@ -41,6 +41,9 @@ pub(in crate::sim) fn run(
         }
         let no_identity = || Violation(format!("the backup of node {node} has no identity"));
         cluster.restore(node, uuid_in(files).ok_or_else(no_identity)?, files);
+        if set.members.len() == 1 && plan.nodes > 1 {
+            cluster.let_grow(node);
+        }
     }
     let (from, to) = (set.began.0 / 1_000, set.ended.0 / 1_000);
     let restored = Rc::new(history_at(set, recorder));
@@ -50,10 +53,10 @@ pub(in crate::sim) fn run(
     Ok(())
 }
 
-/// Returns the settings that `kvstore restore` takes from a backup, if a membership change has decided them.
+/// Returns the settings that `kvstore restore` takes from the backup of a member.
 fn decided_settings(files: &Files) -> Option<(Topology, Replication)> {
-    let members = json_in(files, members_file::FILE).filter(|members| members["decided"] == true)?;
-    let topology = Topology::of_fields(members["topology"].as_str()?)?;
+    let stored: EpochFile = serde_json::from_value(json_in(files, epoch_file::FILE)?).ok()?;
+    let topology = stored.backup?.list.topology().ok()?;
     Some((topology, serde_json::from_value(json_in(files, LABEL)?["replication"].take()).ok()?))
 }
 

@@ -30,7 +30,7 @@ use crate::base::bugs::{self, Bug};
 use crate::node::tests::sim_seeds as seeds;
 use crate::rt::sim::disk::{Fault, Op};
 use crate::sim::plan::{Faults, NODES_MAX};
-use crate::sim::scenarios::{changed_settings, full_cluster};
+use crate::sim::scenarios::full_cluster;
 use crate::sim::{self, Violation};
 
 use self::plan::Plan;
@@ -49,7 +49,7 @@ const STORE_BUGS: [Bug; 7] = [
 ];
 
 /// The bugs that can be observed only in a cluster.
-const CLUSTER_BUGS: [Bug; 10] = [
+const CLUSTER_BUGS: [Bug; 9] = [
     Bug::ReplicaAssignsVersion,
     Bug::HintGetsNewVersion,
     Bug::LastArrivalWins,
@@ -58,7 +58,6 @@ const CLUSTER_BUGS: [Bug; 10] = [
     Bug::TombstonesOmitted,
     Bug::ScanShowsMinorityRow,
     Bug::HintForgotten,
-    Bug::ReadsWhileBootstrapping,
     Bug::OldCopyOverlooked,
 ];
 
@@ -316,15 +315,6 @@ fn clusters_keep_their_guarantees_under_faults() {
 
 #[test]
 #[ignore = "long run"]
-fn changed_settings_lose_no_key_and_bring_none_back() {
-    run_seeds("changed_settings_lose_no_key_and_bring_none_back", 20, |seed| {
-        changed_settings::run(&sim::plan::Plan::draw(seed, NODES_MAX))?;
-        Ok(sim::report::Report::default())
-    });
-}
-
-#[test]
-#[ignore = "long run"]
 fn full_clusters_accept_writes_again() {
     run_seeds("full_clusters_accept_writes_again", 20, |seed| {
         full_cluster::run(&sim::plan::Plan::draw(seed, NODES_MAX))
@@ -409,12 +399,7 @@ fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
         bugs::inject(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
         let run_scenario = |seed| sim::run_plan(&plan_to_provoke(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
-        // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says.
-        // Such a seed shows nothing about this bug.
-        let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
-            Err(_) if bug == Bug::ReadsWhileBootstrapping && without_bug(bug, || run_scenario(seed)).is_err() => Ok(()),
-            lived => lived.map(drop),
-        });
+        let caught = first_failing_seed((0..).filter(apt), |seed| run_scenario(seed).map(drop));
         bugs::inject(None);
         match caught {
             Some((seed, caught)) => {
@@ -430,14 +415,6 @@ fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     assert!(unseen.is_empty(), "no client sees {unseen:?}");
 }
 
-/// Runs `work` with an injected bug switched off.
-fn without_bug<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
-    bugs::inject(None);
-    let done = work();
-    bugs::inject(Some(bug));
-    done
-}
-
 /// Whether a cluster with this plan can show this bug at all. Running the others would only take time.
 fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
     match bug {
@@ -447,7 +424,6 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::TombstoneUnrepaired | Bug::TombstonesOmitted | Bug::ScanShowsMinorityRow => plan.replication_factor == 3,
         // Only a batch that fails on its way can be forgotten.
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
-        Bug::ReadsWhileBootstrapping => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
@@ -460,23 +436,6 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
 fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     plan.changes = None;
     match bug {
-        // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much
-        // is written before a disk is lost and read soon after.
-        Bug::ReadsWhileBootstrapping => sim::plan::Plan {
-            write_quorum: plan.replication_factor,
-            read_quorum: 1,
-            think_ms_max: 20,
-            fault_ms: 200,
-            clients: 8,
-            bursts: 60,
-            // Few are overwritten before they are read.
-            keys: 8,
-            op_mix: sim::plan::OpMix { get: 80, ..plan.op_mix },
-            // Writes need every node.
-            rolling: false,
-            faults: Faults { new_disk: true, pauses: true, resets: true, ..Faults::default() },
-            ..plan
-        },
         // Replicas miss many deletions, crashes lose the hints, and no anti-entropy makes up for them.
         Bug::TombstoneUnrepaired | Bug::TombstonesOmitted => sim::plan::Plan {
             write_quorum: if bug == Bug::TombstoneUnrepaired { 1 } else { 2 },

@@ -6,9 +6,7 @@
 //! value, so these slices must not be read.
 
 use std::cell::RefCell;
-use std::io;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
 use super::gc::cleanup_collection;
 use super::job::Work;
@@ -18,9 +16,6 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
-
-/// How often [`Store::remove_slices`] looks at the progress.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cleanup of one shard.
 #[derive(Default)]
@@ -37,13 +32,11 @@ struct Running {
     memtable: Weak<RefCell<Memtable>>,
     /// Tables with this id or a higher one have no rows of the slices. `None` while such tables may still be created.
     clean_from: Option<u64>,
-    /// False if the start of the node waits for the cleanup, which then only removes the rows.
-    frees_blobs: bool,
 }
 
 impl Cleanup {
     /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
-    pub(in crate::store) fn start(&self, store: &Store, slices: &Slices, frees_blobs: bool) {
+    pub(in crate::store) fn start(&self, store: &Store, slices: &Slices) {
         let mut new_slices = slices.clone();
         new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |cleanup| &cleanup.slices));
         if !new_slices.is_empty() {
@@ -55,7 +48,7 @@ impl Cleanup {
             }
             let memtable = store.state.borrow().frozen.back().map(Rc::downgrade).unwrap_or_default();
             let slices = Rc::new(slices.clone());
-            self.running.replace(Some(Running { slices, memtable, clean_from: None, frees_blobs }));
+            self.running.replace(Some(Running { slices, memtable, clean_from: None }));
         }
     }
 
@@ -84,14 +77,14 @@ impl Cleanup {
     /// compaction of this shard runs.
     pub(super) fn next_job(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
         let mut cleanup = self.running.borrow_mut();
-        let Running { memtable, clean_from, frees_blobs, .. } = cleanup.as_mut()?;
+        let Running { memtable, clean_from, .. } = cleanup.as_mut()?;
         if state.frozen.iter().any(|frozen| Rc::as_ptr(frozen) == memtable.as_ptr()) {
             return None;
         }
         let clean_from = *clean_from.get_or_insert(store.next_table_id.get());
         let rewrite = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
         // The rows are gone by now, so a collection that fails must not hold up the next change.
-        let may_collect = *frees_blobs && store.scheduler.is_compaction_working();
+        let may_collect = store.scheduler.is_compaction_working();
         let job = match rewrite {
             None if may_collect => cleanup_collection(store, state, clean_from).map(Work::Collect),
             rewrite => rewrite.map(|plan| Work::Compact(Goal::Cleanup, plan)),
@@ -100,23 +93,5 @@ impl Cleanup {
             *cleanup = None;
         }
         job
-    }
-}
-
-impl Store {
-    /// Runs a cleanup to its end, after which the slices may be written again.
-    pub(crate) async fn remove_slices(&self, slices: &Slices) -> io::Result<()> {
-        self.cleanup.start(self, slices, false);
-        while self.cleanup.pending_bytes(self) > 0 {
-            if self.rt.stop().is_raised() {
-                return Err(io::Error::other("the node is stopping"));
-            }
-            let scheduler = &self.scheduler;
-            if !self.is_writable.get() || scheduler.flush_is_blocked.get() || !scheduler.is_compaction_working() {
-                return Err(io::Error::new(io::ErrorKind::StorageFull, "its tables cannot be rewritten"));
-            }
-            self.rt.sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
     }
 }

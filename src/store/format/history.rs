@@ -10,8 +10,7 @@
 //! INDEX   = format u8 (1), owner u64, two stamps u64, created_ms, lost_ms, shortened_to_ms, since, run*, crc32 u32
 //! run     = until_ms, shortest window ms, fingerprint u64, count, (id, bytes, props: varint length and bytes)*
 //!
-//! WINDOWS = format u8 (1), last_expiry_ms, retention, [suspension], crc32 u32
-//! suspension = confirmed location u8, current location u8, list u64
+//! WINDOWS = format u8 (1), last_expiry_ms, retention, [10 bytes of earlier releases, ignored], crc32 u32
 //! ```
 //!
 //! Other numbers are varints. `since` is described in `base::history::key_times`, `retention` in
@@ -21,7 +20,6 @@ use super::Corrupt;
 use super::edit::TableMeta;
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::history::key_times::KeyTimes;
-use crate::base::history::list_change::{PastLocation, Suspension};
 use crate::base::history::retention::Retention;
 use crate::base::record::{RESERVED_KEY_BYTE, is_reserved_key};
 use crate::base::version::Version;
@@ -171,8 +169,6 @@ pub(crate) struct StoredWindows {
     /// The latest expiry time of a value that the shard may have dropped.
     pub last_expiry_ms: u64,
     pub retention: Retention,
-    /// It is left out while it has its default.
-    pub suspension: Suspension,
 }
 
 impl StoredWindows {
@@ -180,10 +176,6 @@ impl StoredWindows {
         let mut out = vec![FORMAT];
         put_varint(&mut out, self.last_expiry_ms);
         self.retention.put(&mut out);
-        if self.suspension != Suspension::default() {
-            out.extend([self.suspension.confirmed as u8, self.suspension.current as u8]);
-            out.extend(self.suspension.list.to_le_bytes());
-        }
         out.extend(crc32fast::hash(&out).to_le_bytes());
         out
     }
@@ -192,13 +184,7 @@ impl StoredWindows {
         let mut cursor = checked_content(bytes)?;
         let last_expiry_ms = cursor.varint()?;
         let retention = Retention::read(&mut cursor)?;
-        let mut suspension = Suspension::default();
-        if !cursor.is_empty() {
-            suspension.confirmed = PastLocation::of_byte(cursor.u8()?);
-            suspension.current = PastLocation::of_byte(cursor.u8()?);
-            suspension.list = cursor.u64()?;
-        }
-        Ok(StoredWindows { last_expiry_ms, retention, suspension })
+        Ok(StoredWindows { last_expiry_ms, retention })
     }
 }
 

@@ -3,7 +3,6 @@
 use super::clock::ExpiryClock;
 use crate::base::history::NEVER;
 use crate::base::history::key_times::KeyTimes;
-use crate::base::history::list_change::{ListChange, PastLocation, Suspension};
 use crate::base::history::windows::Windows;
 use crate::base::limits::READ_AHEAD_MS_MAX;
 use crate::store::format::history::Index;
@@ -42,11 +41,8 @@ pub(crate) struct Coverage {
     since: KeyTimes,
     /// What was written before the shard was created. It is everything in the first `INDEX`.
     unreceived: Missing,
-    /// What was lost to a gap, with a disk or by another member list. It is everything while the shard also lacks
-    /// current rows.
+    /// What was lost to a gap or with a disk. It is everything while the shard also lacks current rows.
     lost: Missing,
-    /// Where the lost part is. It outlasts a refill, because a crash may store it and leave the earlier `INDEX`.
-    suspension: Suspension,
     /// The latest time that has been given up within its window, for lack of space or after an error.
     shortened_to_ms: u64,
 }
@@ -55,24 +51,17 @@ impl Coverage {
     /// Returns the coverage of a shard without an `INDEX`. An empty one has dropped no row.
     pub(super) fn new(is_empty: bool) -> Coverage {
         let (since_ms, unreceived) = if is_empty { (0, Missing::Everything) } else { (NEVER, Missing::Nothing) };
-        Coverage {
-            since: KeyTimes::uniform(since_ms),
-            unreceived,
-            lost: Missing::Nothing,
-            suspension: Suspension::default(),
-            shortened_to_ms: 0,
-        }
+        Coverage { since: KeyTimes::uniform(since_ms), unreceived, lost: Missing::Nothing, shortened_to_ms: 0 }
     }
 
-    pub(super) fn of_index(index: &Index, stored: Suspension) -> Coverage {
+    pub(super) fn of_index(index: &Index) -> Coverage {
         let [unreceived, lost] = [index.created_ms, index.lost_ms].map(Missing::before);
-        let suspension = if lost == Missing::Nothing { Suspension::default() } else { stored };
-        Coverage { since: index.since.clone(), unreceived, lost, suspension, shortened_to_ms: index.shortened_to_ms }
+        Coverage { since: index.since.clone(), unreceived, lost, shortened_to_ms: index.shortened_to_ms }
     }
 
     /// Returns an `INDEX` that lists no run yet.
     pub(super) fn to_index(&self, owner: u64, stamps: [u64; 2]) -> Index {
-        let Coverage { since, unreceived, lost, shortened_to_ms, .. } = self.clone();
+        let Coverage { since, unreceived, lost, shortened_to_ms } = self.clone();
         let [created_ms, lost_ms] = [unreceived, lost].map(Missing::end_ms);
         Index { owner, stamps, created_ms, lost_ms, shortened_to_ms, since, runs: Vec::new() }
     }
@@ -85,18 +74,6 @@ impl Coverage {
     /// Returns the earliest time at which each key can be read.
     pub(super) fn readable(&self) -> KeyTimes {
         self.since.at_least(self.unreceived.max(self.lost).end_ms())
-    }
-
-    /// Returns, for each key, the time from which the shard has the rows that were written to it as a replica.
-    pub(super) fn received_since(&self) -> KeyTimes {
-        match self.suspension.current {
-            PastLocation::Unknown => self.readable(),
-            _ => self.since.at_least(self.unreceived.end_ms()),
-        }
-    }
-
-    pub(crate) fn suspension(&self) -> Suspension {
-        self.suspension
     }
 
     /// Returns the earliest time at which all keys between two inclusive bounds can be read.
@@ -143,36 +120,18 @@ impl Coverage {
 
     pub(crate) fn on_current_rows_lost(&mut self) {
         self.lost = Missing::Everything;
-        self.suspension = Suspension::default();
     }
 
-    /// Records that the shard waits for current rows, which after a change of the member list is no further loss.
-    pub(crate) fn on_bootstrapping(&mut self) {
-        if self.lost == Missing::Nothing {
-            self.suspension = Suspension::default();
-        }
-        self.lost = Missing::Everything;
-    }
-
-    /// Applies the member list of a start. Only current rows move to new replicas, so the past must then be fetched.
-    pub(crate) fn on_start(&mut self, change: ListChange) {
-        if change.has_new_replica_sets {
-            if self.lost == Missing::Nothing {
-                self.suspension = Suspension::IN_PLACE;
-            }
-            self.lost = Missing::Everything;
-        }
-        self.suspension = self.suspension.after(change);
+    /// Gives up the past before `from_ms`, of which the whole cluster lacks a part.
+    pub(crate) fn begin_no_earlier_than(&mut self, from_ms: u64) {
+        self.since = self.since.at_least(from_ms);
     }
 
     /// Records that the past before `before_ms` has been fetched. That is void if rows were lost again meanwhile.
     pub(crate) fn on_refilled(&mut self, before_ms: u64) {
         if self.lost == Missing::Before(before_ms) {
             self.lost = Missing::Nothing;
-            // After a change of the list, the shard counts on its own rows, which begin with its creation.
-            if self.suspension.current == PastLocation::Unknown {
-                self.on_past_streamed();
-            }
+            self.on_past_streamed();
         }
     }
 

@@ -172,8 +172,7 @@ impl History {
     }
 
     async fn open_runs(&self, store: &Store, index: Index) -> Result<(), FileError> {
-        let stored = StoredWindows::decode(&self.read_or_empty(WINDOWS).await?).unwrap_or_default();
-        self.coverage.replace(Coverage::of_index(&index, stored.suspension));
+        self.coverage.replace(Coverage::of_index(&index));
         if self.coverage().is_past_streamed() {
             self.awaits_first_sender.set(false);
         }
@@ -238,8 +237,7 @@ impl History {
     /// Writes `WINDOWS`, unless it is up to date.
     async fn write_windows(&self) -> io::Result<()> {
         let retention = self.retention.borrow().clone();
-        let suspension = self.coverage().suspension();
-        let bytes = StoredWindows { last_expiry_ms: self.last_expiry_ms.get(), retention, suspension }.encode();
+        let bytes = StoredWindows { last_expiry_ms: self.last_expiry_ms.get(), retention }.encode();
         if self.windows_file.take() != bytes {
             self.rt.replace(&self.dir.join(WINDOWS), &bytes).await?;
         }

@@ -42,13 +42,6 @@ pub(crate) const END_POSITION: [u8; 64] = {
     position[0] = IN_HISTORY;
     position
 };
-/// Like [`END_POSITION`], for a reader that asks all members. The page says since when the shard has what it received,
-/// although a changed member list may keep it from answering reads.
-pub(crate) const RECEIVED_POSITION: [u8; 64] = {
-    let mut position = END_POSITION;
-    position[63] = 0;
-    position
-};
 /// The number of rows that are read ahead in each part of history.
 const READ_AHEAD_ROWS: usize = 64;
 /// With this many runs, a shard takes no further page until it has merged some.
@@ -105,7 +98,6 @@ impl Store {
         }
         let end = match resume {
             Some(position) => PageEnd::Resume(position),
-            None if after == RECEIVED_POSITION => PageEnd::Since(self.history.coverage().received_since()),
             None => PageEnd::Since(self.history.coverage().readable()),
         };
         debug_assert_eq!(export.rows.len(), export.until_ms.len(), "each row has its time");

@@ -261,7 +261,10 @@ fn a_merge_survives_writes_disk_errors_backups_and_a_cleanup_between_its_steps()
                     }
                 }
             }
-            shard.store.remove_slices(&dropped).await.unwrap();
+            shard.store.cleanup.start(&shard.store, &dropped);
+            while shard.store.cleanup.pending_bytes(&shard.store) > 0 {
+                rt.sleep(std::time::Duration::from_millis(10)).await;
+            }
             model.values.retain(|key, _| !dropped.contains(Partitioner::UNGROUPED.hash(key.as_bytes()).slice()));
             assert_eq!(model.check(&shard).await, Ok(()), "seed {seed}");
         });

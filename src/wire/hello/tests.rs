@@ -45,7 +45,7 @@ fn link_request(hello: Hello<'_>) -> HelloRequest<'_> {
 fn response(request: &Hello<'_>, secret: Option<&Secret>) -> HelloResponse<'static> {
     let hello = Hello { secret: secret.is_some(), fields: "", ..responder() };
     let proof = secret.map(|secret| secret.prove(Role::Answerer, &HandshakeContext::of(request, &hello)));
-    HelloResponse { hello, cores: 8, shards: 16, proof, is_replacement: true }
+    HelloResponse { hello, cores: 8, shards: 16, proof }
 }
 
 fn answer_head() -> Vec<u8> {

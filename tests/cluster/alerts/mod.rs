@@ -110,7 +110,7 @@ fn removing_a_member_fires_no_alert() {
     let mut six_members = SixNodes::start(&[("MOVE_RATE", "1KB")]);
     six_members.start_node(3);
     let before = scrape([0, 1, 2, 3].map(|at| six_members.node(at)));
-    six_members.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    six_members.assert_command(0, "replace @2 @3 -detach", 0, "epoch 2: moving.");
     six_members.wait_until_healthy(&[0, 1, 2, 3]);
     let mut after = scrape_when_ready(&[0, 1, 3].map(|at| six_members.node(at)));
     after.insert(2, scrape([six_members.node(2)]).remove(0));

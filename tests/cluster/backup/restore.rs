@@ -91,7 +91,7 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
 
 #[test]
 #[ignore = "long run"]
-fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_live_cluster() {
+fn members_from_different_backups_are_reported_unless_one_has_joined_a_live_cluster() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();
     let dir = scratch.path();
@@ -121,16 +121,13 @@ fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_li
 
     restore(&mut cluster, 2, "wednesday");
     cluster.start_node(2);
-    for at in 0..2 {
-        cluster.stop(at);
-        cluster.start_node_with(at, &["-accept-member", &third]);
-    }
+    cluster.node(0).run(&format!("cluster replace {third} -force")).exits(0);
     await_status("status", 0, "ok");
 }
 
 #[test]
 #[ignore = "long run"]
-fn after_a_vote_a_restored_member_is_taken_in_as_the_refusal_advises() {
+fn a_restored_member_is_taken_in_as_the_refusal_advises() {
     let scratch = scratch();
     let dir = scratch.path();
     let (mut cluster, _) = reconfigured_cluster(dir);
@@ -145,9 +142,11 @@ fn after_a_vote_a_restored_member_is_taken_in_as_the_refusal_advises() {
 
     let replace = format!("cluster -at {first} replace {third}");
     wait_until("the advice to use -force", || {
-        let ended = command(dir).run(&replace);
-        ended.err().contains("use -force if it was restored").then_some(()).ok_or(ended.text())
+        let (status, text) = get(cluster.node(2), "/kv/k000?r=1");
+        assert_eq!(status, 503, "{text}");
+        text.contains(&format!("kvstore cluster replace {third} -force")).then_some(()).ok_or(text)
     });
+    command(dir).run(&replace).exits(1).says("use -force if it was restored");
     command(dir).run(&format!("{replace} -force")).exits(0);
     wait_for_health(cluster.node(2), 200, "ok");
     cluster.stop(0);
@@ -155,7 +154,7 @@ fn after_a_vote_a_restored_member_is_taken_in_as_the_refusal_advises() {
     assert_eq!(command(dir).run(&format!("scan -consistency one -url {third}")).exits(0).out(), rows);
 }
 
-/// The second round backs up a restored cluster, which has not voted. Then a member is resharded and restarted.
+/// The second round backs up a restored cluster. Then a member is resharded and restarted.
 #[test]
 #[ignore = "long run"]
 fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_settings() {
@@ -208,8 +207,8 @@ fn a_cluster_is_restored_at_other_addresses() {
         };
         old.iter().zip(new).fold(restore(dir, "b", port), rename)
     });
-    for flag in [" -reform", ""] {
-        let start = |at: usize| start_printed(dir, &(lines[at].trim().to_owned() + flag), new[at]);
+    for _ in 0..2 {
+        let start = |at: usize| start_printed(dir, lines[at].trim(), new[at]);
         let nodes = [0, 1, 2].map(start);
         wait_until("moved", || {
             let ended = command(dir).run(&format!("status {} {} {}", new[0], new[1], new[2]));
@@ -267,35 +266,23 @@ fn a_restored_cluster_keeps_its_ring_through_restarts_backups_and_a_lost_disk() 
     let ring = |node: &Node| get(node, "/cluster").1.parse::<Value>().expect("JSON")["topology"].to_string();
     let before = ring(cluster.node(0));
     assert!(before.contains(";places="), "{before}");
-    let mut printed = String::new();
     for backup in ["first", "second"] {
         command(dir).run(&format!("backup -to {backup} {}", cluster.name(0))).exits(0);
         for at in MEMBERS {
             cluster.kill_and_wipe(at);
             let line = format!("restore {backup} {} -member {}", cluster.data(at).display(), cluster.name(at));
-            printed = command(dir).run(&line).exits(0).out();
+            command(dir).run(&line).exits(0);
         }
         MEMBERS.into_iter().for_each(|at| cluster.start_node(at));
         cluster.assert_all_keys(&MEMBERS);
         assert_eq!(ring(cluster.node(0)), before);
     }
 
-    // An empty directory gets the ring from the printed command.
-    cluster.kill_and_wipe(4);
-    let lost = cluster.name(4);
-    for at in [0, 1, 3] {
-        cluster.stop(at);
-        cluster.start_node_with(at, &[("KVSTORE_ACCEPT_MEMBER", &lost)]);
-    }
-    let empty = start_printed(dir, &printed, cluster.port(4));
-    wait_for_health(&empty, 200, "ok");
-    assert_eq!(ring(&empty), before);
-
-    // With its first settings, it gets the ring from the others.
+    // An empty directory gets the ring from the others.
     cluster.kill_and_wipe(1);
     cluster.start_node(1);
     cluster.assert_command(0, "replace @1", 0, "done after ");
-    cluster.assert_all_keys(&[0, 1, 3]);
+    cluster.assert_all_keys(&MEMBERS);
     assert_eq!(ring(cluster.node(1)), before);
 }
 
@@ -378,7 +365,7 @@ fn a_restore_prints_only_the_quorums_that_were_chosen() {
     assert!(printed.contains(" CLUSTER_READ_QUORUM=1 ") && !printed.contains("WRITE_QUORUM"), "{printed}");
 }
 
-/// Up to 0.17.0, a backup and its `RESTORED` record the default of that time as if it had been chosen.
+/// Up to 0.17.0, a backup records the default of that time as if it had been chosen.
 #[test]
 #[ignore = "long run"]
 fn a_backup_that_does_not_say_what_was_chosen_brings_no_quorum_of_one_back() {

@@ -1,23 +1,23 @@
-//! Backups of a cluster whose members have changed through `-peers`, so that former replicas have kept rows.
+//! Backups of a cluster that release 0.18.0 has grown through `-peers`, so that a former replica has kept rows.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvstore::base::checksummed;
 use serde_json::Value;
 
 use super::restore::fill;
-use crate::process::{Node, Run, command, scratch};
-use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, ports, start_member, wait_until};
+use crate::compat::rolling::previous_release;
+use crate::process::{Node, Run, command, command_of, output, program, scratch};
+use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, ports, wait_until};
 
-/// Starts a member with N = 1 in the folder that is named after its port. With `places`, it has been restored at
-/// another address.
-fn start(dir: &Path, port: u16, members: &[u16], places: Option<&str>) -> Node {
-    let mut settings = vec![("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s"), SHORT_TIMEOUT];
-    if let Some(places) = places {
-        settings.extend([("CLUSTER_PLACES", places), ("KVSTORE_REFORM", "true")]);
-    }
-    start_member(dir, &port.to_string(), port, &settings, &["-cores", "1", "-peers", &peer_list(members)])
+/// Starts a member with N = 1 in the folder that is named after its port.
+fn start(program: &Path, dir: &Path, port: u16, members: &[u16]) -> Node {
+    let cwd = dir.join(port.to_string());
+    fs::create_dir_all(&cwd).expect("scratch is writable");
+    let mut run = command_of(program, &cwd);
+    run.envs([("CLUSTER_REPLICATION_FACTOR", "1"), ("GC_GRACE", "5s"), SHORT_TIMEOUT]);
+    Node::try_run(run, &cwd, port, &["-cores", "1", "-peers", &peer_list(members)]).expect("the node starts")
 }
 
 fn wait_for_zero(node: &Node, metric: &str, meanwhile: impl Fn()) {
@@ -29,8 +29,8 @@ fn wait_for_zero(node: &Node, metric: &str, meanwhile: impl Fn()) {
 }
 
 /// Starts all members, and waits until their rows have moved.
-fn start_all(dir: &Path, members: &[u16], places: Option<&str>) -> Vec<Node> {
-    let nodes: Vec<Node> = members.iter().map(|port| start(dir, *port, members, places)).collect();
+fn start_all(program: &Path, dir: &Path, members: &[u16]) -> Vec<Node> {
+    let nodes: Vec<Node> = members.iter().map(|port| start(program, dir, *port, members)).collect();
     for node in &nodes {
         wait_for_zero(node, "dirty_slices", || ());
         wait_until("complete", || {
@@ -49,19 +49,21 @@ fn count(dir: &Path, line: &str) -> usize {
 #[test]
 #[ignore = "long run"]
 fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
+    let Some(old) = previous_release() else { return };
+    let current = PathBuf::from(program());
     let scratch = scratch();
     let dir = scratch.path();
     let [a, b, c, d, e, f] = ports::<6>();
-    let alone = start(dir, a, &[a], None);
+    let alone = start(&old, dir, a, &[a]);
     fill(dir, a, "v");
     alone.kill();
-    let sender = start(dir, a, &[a, b], None);
-    command(dir).run(&format!("backup moving {a}")).exits(0);
+    let sender = start(&old, dir, a, &[a, b]);
+    output(command_of(&old, dir).args(["backup", "moving", &a.to_string()])).exits(0);
     sender.kill();
-    let nodes = start_all(dir, &[a, b], None);
+    let nodes = start_all(&old, dir, &[a, b]);
     command(dir).run(&format!("del -prefix k0 -url {a}")).exits(0);
     wait_for_zero(&nodes[1], "tombstones", || drop(command(dir).run(&format!("compact {b}")).exits(0)));
-    command(dir).run(&format!("backup -to b {a}")).exits(0);
+    output(command_of(&old, dir).args(["backup", "-to", "b", &a.to_string()])).exits(0);
     drop(nodes);
 
     assert_eq!(count(dir, "export -dir b"), 100);
@@ -87,12 +89,16 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
         for (old, new) in [a, b].into_iter().zip(new) {
             command(dir).run(&format!("restore {flag} b {new}/data -member localhost:{old}")).exits(0);
         }
-        // The members swap their places on the ring, and remember that at their second start.
-        let places = format!("localhost:{}=localhost:{b},localhost:{}=localhost:{a}", new[0], new[1]);
-        for places in [Some(places.as_str()), None] {
-            let nodes = start_all(dir, &new, places);
+        for _ in 0..2 {
+            let _nodes = start_all(&current, dir, &new);
             assert_eq!(count(dir, &format!("export {}", new[0])), expected);
-            assert!(get(&nodes[0], "/cluster").1.contains(";places="));
         }
     }
+
+    // The upgrade removes the stale rows, so that no later change brings them back.
+    let nodes = start_all(&current, dir, &[a, b]);
+    wait_until("voted", || (!dir.join(format!("{a}/data/MEMBERS")).exists()).then_some(()).ok_or_else(String::new));
+    wait_for_zero(&nodes[0], "cleaning_bytes", || ());
+    drop(nodes);
+    assert_eq!(count(dir, &format!("{of_data_dirs} -keep-stale")), 100);
 }

@@ -85,14 +85,16 @@ fn a_committed_group_is_applied_whole_after_a_downgrade_and_after_a_restore() {
             continue;
         }
         println!("kill {round} has left {applied:?} of {sold} orders applied");
-        for program in [Some(old.as_path()), None] {
-            for at in 0..3 {
-                std::fs::remove_dir_all(mixed.data(at)).expect("it has data");
-                let mut restore = program.map_or_else(|| command(dir.path()), |old| command_of(old, dir.path()));
-                output(restore.args(["restore", "-member", &mixed.name(at)]).arg(&backup).arg(mixed.data(at))).exits(0);
-            }
-            assert_eq!(finish_and_check(&mut mixed, program, &acknowledged), sold);
+        for at in 0..3 {
+            std::fs::remove_dir_all(mixed.data(at)).expect("it has data");
+            let mut restore = command(dir.path());
+            output(restore.args(["restore", "-member", &mixed.name(at)]).arg(&backup).arg(mixed.data(at))).exits(0);
+            // The previous release cannot read the members of this backup, and must not serve it as a single node.
+            let program = command_of(&old, &mixed.cwd(at));
+            let printed = mixed.launch(at, program, &["-cores", "1"]).expect_err("it does not start");
+            assert!(printed.contains("EPOCH: written in format 3"), "{printed}");
         }
+        assert_eq!(finish_and_check(&mut mixed, None, &acknowledged), sold);
         return;
     }
     panic!("no kill has left a committed group");

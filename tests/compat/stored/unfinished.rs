@@ -1,5 +1,5 @@
-//! Directories in which a crash has interrupted a group of transactions, a pull, or a change through `-peers`. Each
-//! test first shows that the work is half done, and then that the current program completes it.
+//! Directories in which a crash has interrupted a group of transactions, a pull, a reform, or a change through
+//! `-peers`. Each test first shows that the work is half done, and then that the current program completes it.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     Row, SETTINGS, assert_exports_listing, assert_matches_listing, check_single_node, compare, export, for_each_format,
-    lock_ports, members, write_more,
+    lock_ports, member, members, write_more,
 };
 use crate::process::{Node, has_room_for_history};
 use crate::three_nodes::{get, wait_until};
@@ -125,6 +125,40 @@ fn a_half_done_pull_is_completed() {
     });
 }
 
+/// Starts the first and the third member of `three-growing`. They must serve some keys, and give no wrong answer.
+fn assert_serve_without_second_member(dir: &Path, rows: &[Row]) {
+    let nodes = [0, 2].map(|at| member(dir, at, ("CLUSTER_REPLICATION_FACTOR", "1")));
+    wait_until("serving", || {
+        let mut served = 0;
+        for (node, row) in nodes.iter().flat_map(|node| rows.iter().map(move |row| (node, row))) {
+            let answer = node.request(&format!("GET /kv/{}", row.key), "", "");
+            if answer.status != 503 {
+                let found = (answer.status != 404).then(|| super::Value::new(&answer.body, &answer));
+                assert_eq!(found, row.value, "{}", row.key);
+                served += 1;
+            }
+        }
+        (served > 0).then_some(()).ok_or_else(|| get(&nodes[0], "/health").1)
+    });
+}
+
+/// A forced epoch has format 3. Only the first member has the rows, and no client is served before it has sent them.
+#[test]
+#[ignore = "long run"]
+fn a_half_done_reform_is_completed() {
+    for_each_format("three-reforming", |dir, mut rows| {
+        let stored = read_json(&dir.join("1/data/EPOCH"));
+        assert!(stored["format"] == 3 && stored["epoch"]["is_forced"] == true, "{stored}");
+        let _turn = lock_ports();
+        let nodes = members(dir, "3");
+        for node in &nodes {
+            assert_matches_listing(node, "?r=1", &rows);
+        }
+        write_more(&nodes[0], "?w=3", &mut rows);
+        assert_matches_listing(&nodes[2], "?r=1", &rows);
+    });
+}
+
 /// With N = 1, the rows that the second member still owes to the third exist nowhere else. The first has handed its
 /// rows over, and keeps stale ones of a key that was then deleted and of one that was overwritten.
 #[test]
@@ -141,6 +175,7 @@ fn a_half_done_change_through_the_settings_is_completed() {
         assert!(rows.iter().any(|row| row.value.is_none() && of_first.contains_key(&row.key)));
 
         let _turn = lock_ports();
+        assert_serve_without_second_member(dir, &rows);
         let nodes = members(dir, "1");
         for node in &nodes {
             wait_for_metric(node, "dirty_slices", 0);

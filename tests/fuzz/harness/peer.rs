@@ -120,7 +120,7 @@ fn handshake_seeds() -> Vec<Vec<u8>> {
     let heads = [
         HelloRequest { hello, purpose: Purpose::Link { initiator_core: 1 } }.head("a:1"),
         HelloRequest { hello, purpose: Purpose::Rpc }.head("a:1"),
-        HelloResponse { hello, cores: 2, shards: 2, proof, is_replacement: true }.head(),
+        HelloResponse { hello, cores: 2, shards: 2, proof }.head(),
     ];
     heads.iter().map(|head| without_first_line(head).to_vec()).collect()
 }

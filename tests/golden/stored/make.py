@@ -410,6 +410,28 @@ def three_readdressed(place: str) -> tuple[str, list[str]]:
     return "three members with three copies; the first was last started with another port for the third", lines
 
 
+def three_reforming(place: str) -> tuple[str, list[str]]:
+    def is_forced(member: int) -> bool:
+        with contextlib.suppress(FileNotFoundError), open(f"{place}/{member}/data/EPOCH") as file:
+            return "is_forced" in file.read()
+        return False
+
+    nodes = members(place, {})
+    lines = found(PORTS[0], certain(fill(PORTS, random.Random(30), "all", 100)))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    for member in (2, 3):
+        shutil.rmtree(f"{place}/{member}")
+    settings = {"KVSTORE_PEERS": ",".join(f"localhost:{port}" for port in PORTS), "KVSTORE_SHARDS": "2"}
+    settings |= {"KVSTORE_REFORM": "true", "MOVE_RATE": "1KB"}
+    nodes = [Node(f"{place}/{at + 1}", settings, port) for at, port in enumerate(PORTS)]
+    until("a forced epoch", lambda: all(map(is_forced, (1, 2, 3))))
+    for node in nodes:
+        node.end(signal.SIGKILL)
+    assert all(map(is_forced, (1, 2, 3)))
+    return "three members, of which two had lost their disks; ended by SIGKILL during -reform", lines
+
+
 def three_repairing(place):
     def has_stored_the_request(path):
         with open(path) as file:
@@ -489,7 +511,7 @@ def three_restored(place):
         nodes = members(before, {})
         status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"n": 2}}))
         assert status == 202, text
-        until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+        until("two copies", lambda: all(node.metric("epoch") == 3 for node in nodes))
         lines = found(PORTS[0], certain(fill(PORTS, random.Random(12), "three", 200)))
         subprocess.run([PROGRAM, "backup", "-to", f"{before}/backup", f"localhost:{PORTS[0]}"], check=True)
         for at, node in enumerate(nodes):
@@ -507,14 +529,14 @@ def three_moving(place):
 
     nodes = members(place, {})
     order(2)
-    until("two copies", lambda: all(node.metric("epoch") == 2 and not node.metric("cleaning_bytes") for node in nodes))
+    until("two copies", lambda: all(node.metric("epoch") == 3 and not node.metric("cleaning_bytes") for node in nodes))
     for node in nodes:
         node.end(signal.SIGTERM)
     nodes = members(place, {"MOVE_RATE": "1KB"})
     lines = found(PORTS[0], certain(fill(PORTS, random.Random(9), "three", 200)))
     order(3)
     until("rows move", lambda: all(node.metric("moved_bytes") > 0 for node in nodes))
-    assert all(node.metric("epoch") == 3 for node in nodes)
+    assert all(node.metric("epoch") == 4 for node in nodes)
     for node in nodes:
         node.end(signal.SIGKILL)
     return "three members in epoch 3, on the way from two copies to three, ended by SIGKILL", lines
@@ -525,7 +547,7 @@ def three_zones(place):
     nodes = members(place, {"CLUSTER_ZONES": zones, "CLUSTER_REPLICAS": "east:2,west:1"})
     status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"replicas": "east:1,west:1"}}))
     assert status == 202, text
-    until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+    until("two copies", lambda: all(node.metric("epoch") == 3 for node in nodes))
     lines = found(PORTS[0], certain(fill(PORTS, random.Random(15), "three", 200)))
     for node in nodes:
         node.end(signal.SIGTERM)
@@ -536,7 +558,7 @@ def three_groups(place):
     nodes = members(place, {"KEY_GROUP_SEPARATOR": "::"})
     status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"n": 2}}))
     assert status == 202, text
-    until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+    until("two copies", lambda: all(node.metric("epoch") == 3 for node in nodes))
     wanted = {}
     for prefix in ["ungrouped", "a:", "b::", "c::d:"]:
         wanted |= fill(PORTS, random.Random(20), prefix, 20)
@@ -677,5 +699,5 @@ if __name__ == "__main__":
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
     ones += [one_grace, one_watched, one_runs, one_runs_transactions]
-    starts = [three_waiting, three_readdressed]
+    starts = [three_waiting, three_readdressed, three_reforming]
     main([*ones, *threes, three_history, three_mistyped, three_starting, three_repairing, *starts])

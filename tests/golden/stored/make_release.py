@@ -117,7 +117,7 @@ def three_folder(place: str) -> Fixture:
     with tempfile.TemporaryDirectory() as source:
         nodes = members(source, {})
         run("cluster", "set", "n=2", "-url", NAMES[0])
-        until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+        until("two copies", lambda: all(node.metric("epoch") == 3 for node in nodes))
         lines = found(PORTS[0], certain(fill(PORTS[0])))
         run("backup", "-to", f"{place}/backup", NAMES[0])
         stop(nodes)

@@ -13,7 +13,7 @@ use crate::data_dir::backup::label::read_label;
 use crate::data_dir::backup::set::MemberBackup;
 use crate::data_dir::backup::stream::read::{StreamError, StreamReader};
 use crate::data_dir::incomplete::INCOMPLETE;
-use crate::data_dir::members_file::member_list::MemberList;
+use crate::data_dir::member_list::MemberList;
 use crate::rt::tree;
 
 const DAMAGE_HINT: &str = "nothing was restored; tar -x unpacks what there is, for kvstore check and salvage";

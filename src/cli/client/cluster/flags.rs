@@ -65,9 +65,10 @@ impl Cluster {
             ("cancel", []) if !change.dry_run => return Ok(Task::Cancel),
             ("add", [_, ..]) => change.add = names,
             ("remove", [_, ..]) => change.remove = names,
-            ("replace", [old, new @ ..]) if new.len() < 2 => {
-                change.replace = [(old.clone(), new.first().unwrap_or(old).clone())].into()
+            ("replace", [_, ..]) if rest.len() == 1 => {
+                change.replace = names.iter().map(|name| (name.clone(), name.clone())).collect();
             }
+            ("replace", [old, new]) => change.replace = [(old.clone(), new.clone())].into(),
             ("set", _) if !settings.is_empty() => {}
             ("cancel", _) => return Err(usage_error("cancel takes no names, and no -dry-run")),
             ("add" | "remove", _) => {

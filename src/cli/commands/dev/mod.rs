@@ -17,7 +17,7 @@ use crate::cli::config::names::check_environment;
 use crate::cli::config::parse::{integer, path};
 use crate::cli::config::settings::{Setting, Source, groups};
 use crate::cli::{StartError, invalid_setting};
-use crate::data_dir::members_file::member_list::MemberList;
+use crate::data_dir::member_list::MemberList;
 use crate::rt::linux;
 
 const NODES_MAX: u64 = 16;
@@ -129,7 +129,7 @@ fn check_members(layout: &Layout) -> Result<(), StartError> {
     if stored == wanted {
         return Ok(());
     }
-    let port = list.me.rsplit(':').next().unwrap_or_default();
+    let port = list.me.as_deref().unwrap_or_default().rsplit(':').next().unwrap_or_default();
     Err(StartError::new(
         format!("{} has the data of a cluster of {}", layout.dir, stored.join(", ")),
         format!("run it with -nodes {} -port {port}, or name another -dir", stored.len()),

@@ -137,24 +137,6 @@ fn w_and_r_are_majorities_unless_they_are_set() {
 }
 
 #[test]
-fn accept_member_must_name_another_member() {
-    let accepting = |name: &str| {
-        validate_with(|settings| {
-            settings.peers = peers(&["localhost:8082", "localhost:8083"]);
-            settings.accept_member = peers(&[name]);
-        })
-    };
-    let setup = accepting("127.0.0.1:8083").unwrap();
-    let cluster = setup.cluster.unwrap();
-    assert_eq!(cluster.accept, [cluster.topology.find("localhost:8083").unwrap()]);
-    assert!(setup.notes[0].contains("next start"), "{:?}", setup.notes);
-    for name in ["localhost:8081", "localhost:8084"] {
-        let refused = accepting(name).unwrap_err();
-        assert!(refused.error.contains("KVSTORE_ACCEPT_MEMBER"), "{refused:?}");
-    }
-}
-
-#[test]
 fn zones_must_name_members_and_change_the_topology_digest() {
     let zoned = |zones: &[(&str, &str)]| {
         validate_with(|settings| {

@@ -6,7 +6,6 @@ pub(in crate::cli) const MEMBERS: &[&str] = &[
     "KVSTORE_PEERS",
     "KVSTORE_ADVERTISE",
     "KVSTORE_JOIN",
-    "KVSTORE_ACCEPT_MEMBER",
     "KVSTORE_REFORM",
     "CLUSTER_ZONES",
     "CLUSTER_REPLICAS",

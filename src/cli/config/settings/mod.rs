@@ -101,13 +101,6 @@ pub const SETTINGS: &[Setting] = &[
         set: |settings, text| store_valid(&mut settings.advertise, one_peer(text)),
     },
     Setting {
-        env: "KVSTORE_ACCEPT_MEMBER",
-        flag: Some("accept-member"),
-        default: "",
-        help: "accept this member (host:port as in -peers) with a new data directory, and send it the missing data; after any change by kvstore cluster, this runs replace -force; set for one start only",
-        set: |settings, text| store_valid(&mut settings.accept_member, peers(text)),
-    },
-    Setting {
         env: "KVSTORE_JOIN",
         flag: Some("join"),
         default: "false",
@@ -118,7 +111,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "KVSTORE_REFORM",
         flag: Some("reform"),
         default: "false",
-        help: "after the permanent loss of most members, form a cluster of those in -peers; set for one start of each of them",
+        help: "after the loss of half of the members or their disks, form a cluster of those in -peers; set for one start of each of them",
         set: |settings, text| store_valid(&mut settings.reform, boolean(text)),
     },
     Setting {
@@ -402,7 +395,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "CLUSTER_PLACES",
         flag: None,
         default: "",
-        help: "names that place members on the ring instead of their own, as kvstore restore prints them",
+        help: "names that place members on the ring instead of their own, when a cluster is formed or reformed",
         set: |settings, text| store_valid(&mut settings.token_names, token_names(text)),
     },
     Setting {

@@ -23,8 +23,6 @@ pub(crate) struct Settings {
     pub peers: Vec<String>,
     /// The `host:port` at which the other members reach this node. If `None`, it is derived from `peers`.
     pub advertise: Option<String>,
-    /// Members that are accepted even if their data directory is not the known one.
-    pub accept_member: Vec<String>,
     pub join: Join,
     /// If true, the members in `peers` replace the cluster's stored configuration at this start.
     pub reform: bool,

@@ -17,7 +17,7 @@ use crate::base::checksummed;
 use crate::base::hash::partitioner::overlapping_shards;
 use crate::cli::offline::offline_dir::{contents, layout};
 use crate::data_dir::backup::folder::shard_files;
-use crate::data_dir::backup::label::{BackupLabel, LABEL, RESTORED};
+use crate::data_dir::backup::label::{BackupLabel, LABEL};
 use crate::data_dir::epoch_file;
 use crate::data_dir::epoch_file::EpochFile;
 use crate::data_dir::identity::{self, NodeIdentity, RESHARDED};
@@ -33,7 +33,8 @@ use crate::store::offline::reshard::{NewShard, OldShards, Placement, ProgressRep
 /// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
 /// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
 /// they have been in contact with OUT.
-pub(super) const UNCHANGED_FILES: [&str; 6] = ["MEMBERS", "CLOCK", time_file::FILE, purge_file::FILE, LABEL, RESTORED];
+pub(super) const UNCHANGED_FILES: [&str; 6] =
+    ["MEMBERS", "CLOCK", time_file::FILE, purge_file::FILE, LABEL, "RESTORED"];
 
 /// The source, target and shard count of a reshard.
 #[derive(Clone)]

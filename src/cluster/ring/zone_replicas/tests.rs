@@ -18,7 +18,7 @@ fn topology(zones: &str, n: usize, replicas: Option<&str>) -> Result<Topology, S
 }
 
 fn first_epoch(topology: &Topology) -> Epoch {
-    Epoch::first(0, topology, 0, |_| None)
+    Epoch::of(0, Configuration::of(topology, 0, |_| None))
 }
 
 fn joint(old: &Topology, new: Configuration) -> Placement {

@@ -51,7 +51,7 @@ impl BackupResponse {
             Ok(BackupReply::Listed(all)) => (ContentType::Json, format!("{}\n", serde_json::json!(all))),
             Ok(BackupReply::Held(heard)) => (ContentType::Json, format!("{}\n", serde_json::json!({"heard": heard}))),
             Ok(BackupReply::Reported) => (ContentType::Text, "OK".to_owned()),
-            Ok(BackupReply::Removed | BackupReply::Step | BackupReply::Checkpointed(_)) => {
+            Ok(BackupReply::Removed | BackupReply::Step | BackupReply::Checkpointed) => {
                 (ContentType::Text, "Deleted".to_owned())
             }
             Err(error) if self.stream.is_some() => {

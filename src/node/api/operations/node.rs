@@ -89,7 +89,8 @@ fn begin_full_pass(core: &mut Core) -> Result<(), ApiError> {
 fn reconfigure(core: &mut Core, operator: ReplyTo, request: Option<Box<ChangeRequest>>) -> Result<(), ApiError> {
     core.shards.check_capacity(0)?;
     if core.members().is_none() {
-        let why = "this node runs alone: start it once with -join, and -peers naming itself";
+        let why = "this node runs alone: restart it and the new nodes with a -peers that names them all or, if it has \
+                   data, restart it with -join and no -peers, and keep those settings";
         core.reply(operator, Reply::Changed(Box::new(Err(ChangeError::Refused(why.to_owned())))));
     } else {
         core.request(0, operator, CoreRequest::Change(request));

@@ -28,6 +28,8 @@ struct Facts {
     is_bootstrapping: bool,
     /// This node joins in the current epoch, so streaming brings it the past of all its keys.
     is_joining: bool,
+    /// The cluster lacks a part of the past before this time.
+    history_from_ms: u64,
 }
 
 impl Upkeep {
@@ -42,16 +44,18 @@ impl Facts {
             is_clock_doubtful: !cluster.peers.clocks.is_confirmed(),
             is_bootstrapping: cluster.members.bootstrap.incomplete_slices().is_some(),
             is_joining: cluster.peers.member_table.is_joining(),
+            history_from_ms: cluster.peers.member_table.epoch.history_from_ms,
         }
     }
 
     fn apply_to(self, store: &Store, shards: &Shards) {
         let has_current_rows = !self.is_bootstrapping && !store.has_gaps();
-        if store.has_gaps() {
+        if !has_current_rows {
             store.history.update_coverage(Coverage::on_current_rows_lost);
-        } else if self.is_bootstrapping {
-            store.history.update_coverage(Coverage::on_bootstrapping);
         }
+        store
+            .history
+            .update_coverage(|coverage| coverage.begin_no_earlier_than(self.history_from_ms.min(shards.wall_ms)));
         if self.is_joining {
             store.history.update_coverage(Coverage::on_past_streamed);
         }

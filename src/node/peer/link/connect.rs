@@ -27,9 +27,7 @@ use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;
 use crate::rt::tls::is_tls_failure;
-use crate::wire::hello::{
-    Hello, HelloRequest, HelloResponse, MAJORITY_LIST_SUFFIX, PROTOCOL_VERSION, Purpose, TOPOLOGY_MISMATCH_PREFIX,
-};
+use crate::wire::hello::{Hello, HelloRequest, HelloResponse, PROTOCOL_VERSION, Purpose, TOPOLOGY_MISMATCH_PREFIX};
 use crate::wire::key_groups;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::frame;
@@ -132,9 +130,7 @@ impl Peers {
         body: &[u8],
     ) {
         let why = describe_refusal(status, body);
-        if self.member_table.epoch.number > 0 || status != Status::Forbidden.code() {
-            self.epoch_mismatch.push(self.member_table.name(link_id.node).to_owned());
-        }
+        self.epoch_mismatch.push(self.member_table.name(link_id.node).to_owned());
         let peer = &mut self.peers[link_id.node.index()];
         if status == Status::ServiceUnavailable.code() {
             // The peer cannot take a link at the moment, and has not validated this node. So an earlier cause stands.
@@ -142,10 +138,6 @@ impl Peers {
             return self.drop_link(net, link_id, &why);
         }
         peer.has_other_member_list = why.contains(TOPOLOGY_MISMATCH_PREFIX);
-        if peer.has_other_member_list {
-            peer.may_have_rows_pending = Some(true);
-        }
-        peer.has_confirmed_list = body.trim_ascii_end().ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
         peer.rejects_our_identity |= status == WRONG_IDENTITY_STATUS.code();
         self.on_mismatch(net, link_id, Reason { cause, text: why });
     }
@@ -209,7 +201,6 @@ impl Peers {
             shards: answer.shards,
             seen_generation: answer.hello.seen_generation,
             purged_ms: answer.hello.purged_ms,
-            is_replacement: answer.is_replacement,
             proofs,
         }));
         Some(consumed)
@@ -226,12 +217,11 @@ impl Peers {
         }
         self.send_watermark(link_id);
         self.end_backoffs_if_cut_off();
-        // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall clock.
-        // Clients may be waiting for that.
+        // Ping at once: clients may be waiting for the wall clock in the response.
         self.ping(link_id);
         // A healthy peer refuses links until it has stored the epoch in which one of the two joins. It must not stay
         // down for another ping interval because of that.
-        if is_first && handshake.epoch > 0 && !self.is_reachable(link_id.node) {
+        if is_first && !self.is_reachable(link_id.node) {
             (1..standing::PONGS_TO_RETURN).for_each(|_| self.ping(link_id));
         }
         self.on_input(net, link_id, &[]);

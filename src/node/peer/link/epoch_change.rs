@@ -10,7 +10,7 @@ use super::peers::Peers;
 use super::state::{Link, LinkId, Peer};
 use crate::base::member::NodeId;
 use crate::cluster::epoch::Epoch;
-use crate::node::peer::membership::member_table::Role;
+use crate::cluster::formation::Role;
 use crate::rt::net::Net;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::epochs::EpochMessage;
@@ -22,7 +22,9 @@ impl Peers {
     pub(in crate::node::peer) fn set_epoch(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
         let before = Rc::clone(&self.member_table.epoch);
         let others = Rc::clone(&self.member_table.others);
+        let was_member = self.member_table.role == Role::Member;
         self.member_table.adopt(epoch, role);
+        self.generations.retain(|directory, _| epoch.members().any(|member| member.node == *directory));
         let now = self.rt.now();
         let me = self.config.me;
         let zone_of = |name: &str| epoch.member(name).map(|member| &member.zone);
@@ -35,8 +37,11 @@ impl Peers {
                 self.detector.add_member(node, now);
             }
             self.latencies.set_member(node, zone_of(name) != own_zone);
-            let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
-            if self.member_table.others.contains(&node) && (!others.contains(&node) || since(&before) != since(epoch)) {
+            let is_same = before
+                .member(name)
+                .zip(epoch.member(name))
+                .is_some_and(|(old, new)| old.since == new.since && old.matches_directory(&new.node));
+            if self.member_table.others.contains(&node) && !(was_member && others.contains(&node) && is_same) {
                 joiners.push(node);
             }
         }
@@ -103,11 +108,11 @@ impl Peers {
         }
     }
 
-    /// Queues the epoch watermark on one link, if the link is open. No watermark is sent in epoch 0.
+    /// Queues the epoch watermark on one link, if the link is open.
     pub(super) fn send_watermark(&mut self, link_id: LinkId) {
         let (oldest, newest) = (self.oldest_epoch, self.member_table.epoch.number);
         let link = self.link(link_id);
-        if let Some(token) = link.state.token().filter(|_| link.is_open() && newest > 0) {
+        if let Some(token) = link.state.token().filter(|_| link.is_open()) {
             frame::put(link.out.tail(), 0, &Message::Epoch(EpochMessage::Watermark { oldest, newest }));
             self.to_flush.push(token);
         }

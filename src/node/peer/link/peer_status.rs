@@ -15,7 +15,8 @@ use crate::cluster::standing::{Pace, Standing};
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
-    PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old,
+    PROTOCOL_VERSION, PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES,
+    describe_too_old,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -54,6 +55,11 @@ impl Peers {
     /// True if a peer can be told for how long a forwarded request has been held back.
     pub(crate) fn knows_held_cas(&self, node: NodeId) -> bool {
         self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_HELD_CAS
+    }
+
+    /// True if the peer's last handshake was in the protocol of this release.
+    pub(crate) fn runs_this_release(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= PROTOCOL_VERSION
     }
 
     /// True if a peer takes part in fast rounds.
@@ -178,15 +184,20 @@ impl Peers {
 
     /// Returns the latest generation that this core has received from the member with this name.
     pub(in crate::node::peer) fn generation_of(&self, name: &str) -> Option<Generation> {
-        self.peers.get(self.member_table.find(name)?.index())?.generation
+        self.generations.get(&self.member_table.epoch.member(name)?.node).copied()
     }
 
     /// Records a member's generation, unless a later one is known. Generations can arrive out of order, because the
     /// member's cores send them on separate links.
     pub(super) fn record_generation(&mut self, node: NodeId, generation: Generation) {
-        let known = &mut self.peers[node.index()].generation;
-        if !known.is_some_and(|known| known.is_after(generation)) {
-            *known = Some(generation);
+        let member = self.member_table.epoch.member(self.member_table.name(node));
+        let Some(directory) = member.map(|member| &member.node).filter(|directory| !directory.is_empty()) else {
+            return;
+        };
+        match self.generations.get_mut(directory) {
+            Some(known) if known.is_after(generation) => {}
+            Some(known) => *known = generation,
+            None => drop(self.generations.insert(directory.clone(), generation)),
         }
     }
 

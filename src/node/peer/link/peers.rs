@@ -22,7 +22,7 @@
 //! part of the memory budget for requests. Beyond these limits, `send` returns `Busy` at once. Responses are
 //! interpreted by the callers, such as `node::coordinator`, and inbound links are served by `node::replica`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,6 +50,7 @@ use crate::node::shared::task::{Oneshot, Requests};
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::rt::reload::Latest;
+use crate::wire::epochs::Generation;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
 use crate::wire::protocol::moving::MoveRequest;
@@ -85,6 +86,8 @@ pub(crate) struct Peers {
     /// The names of nodes that appear to be in another epoch. The membership change code drains this list and exchanges
     /// epochs with them.
     pub epoch_mismatch: Vec<String>,
+    /// The latest generation that each member has reported, by its data directory (`peer::rollback_guard`).
+    pub generations: BTreeMap<String, Generation>,
     pub(in crate::node::peer) identity: LocalIdentity,
     /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
     /// replica.
@@ -153,10 +156,11 @@ impl Peers {
         let members = config.topology.members().len();
         Peers {
             rt: rt.clone(),
-            member_table: MemberTable::new(config, identity.node_uuid),
+            member_table: MemberTable::new(config),
             oldest_epoch: 0,
             newest_epoch_seen: 0,
             epoch_mismatch: Vec::new(),
+            generations: BTreeMap::new(),
             peers: (0..members).map(|at| Peer::new(at, now)).collect(),
             config: Rc::clone(config),
             secrets: config.secrets.as_ref().map(Latest::get),
@@ -191,8 +195,7 @@ impl Peers {
         self.started = self.rt.now();
     }
 
-    /// True if this node has started so recently that other members may not have heard from it, and so cannot know yet
-    /// whether their replicas are complete.
+    /// True if this node has started so recently that other members may not have heard from it.
     pub(crate) fn has_just_started(&self) -> bool {
         self.rt.now().since(self.started) < DOWN_AFTER
     }
@@ -403,7 +406,7 @@ impl Peers {
     }
 
     /// Compares this node's wall clock with those of its peers, and logs any change in the result.
-    pub(in crate::node::peer) fn check_clock_skew(&mut self) {
+    pub(crate) fn check_clock_skew(&mut self) {
         let (now, wall_ms) = self.read_clocks();
         let name = |node: NodeId| self.member_table.name(node);
         let events = self.clocks.check(now, wall_ms).iter();
@@ -622,9 +625,8 @@ impl Peers {
         if let Message::Pong { wall_ms, has_pending, missing_slices } = message {
             self.clocks.record_pong(node, request.sent, now, *wall_ms);
             peer.missing_slices = missing_slices.take();
-            if let Some(has_pending) = *has_pending {
-                peer.may_have_rows_pending = Some(has_pending);
-                self.events.push_back(LinkEvent::PendingReport { node, has_pending });
+            if *has_pending == Some(false) {
+                self.events.push_back(LinkEvent::NothingPending(node));
             }
         }
     }

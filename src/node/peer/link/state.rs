@@ -61,11 +61,6 @@ pub(in crate::node::peer) struct Peer {
     pub mismatch: bool,
     /// True if the peer has rejected the handshake because its member list differs.
     pub has_other_member_list: bool,
-    /// True if the peer has last reported that it has rows to send to this node, or has since been seen with another
-    /// member list, whose correction makes it send some. It is `None` before either.
-    pub may_have_rows_pending: Option<bool>,
-    /// True if the peer's rejection says that a majority of the members has had its member list.
-    pub has_confirmed_list: bool,
     /// True if a handshake has failed for a lasting reason since a link was last open.
     pub has_failed_handshake: bool,
     /// True if the peer knows this node's name with another data directory, and has not accepted the current one.
@@ -80,8 +75,6 @@ pub(in crate::node::peer) struct Peer {
     pub avoid_scans_until: Instant,
     /// The bytes of outstanding requests to the peer, on all links.
     pub in_flight_bytes: usize,
-    /// The latest generation counter that the peer has reported (`peer::rollback_guard`).
-    pub generation: Option<Generation>,
 }
 
 /// One outbound connection to a core of a peer.
@@ -124,8 +117,8 @@ pub(in crate::node::peer) enum LinkEvent {
     Handshake(Handshake),
     /// A handshake has failed for a lasting reason.
     Mismatch,
-    /// A response to a ping has reported whether the peer has dirty slices to send to this node.
-    PendingReport { node: NodeId, has_pending: bool },
+    /// The peer has reported that it has no dirty slices for this node.
+    NothingPending(NodeId),
 }
 
 /// What an authenticated peer has reported in its handshake response.
@@ -145,8 +138,6 @@ pub(in crate::node::peer) struct Handshake {
     pub seen_generation: Option<Generation>,
     /// The time up to which the peer has purged tombstones.
     pub purged_ms: u64,
-    /// True if the peer has accepted this node's data directory as a replacement for another.
-    pub is_replacement: bool,
     /// The proofs of the secret. That of this node is the first frame on the link.
     pub proofs: Option<Box<LinkProofs>>,
 }
@@ -220,15 +211,12 @@ impl Peer {
             cause: None,
             mismatch: false,
             has_other_member_list: false,
-            may_have_rows_pending: None,
-            has_confirmed_list: false,
             has_failed_handshake: false,
             rejects_our_identity: false,
             missing_slices: None,
             full_shards: Vec::new(),
             avoid_scans_until: Instant::default(),
             in_flight_bytes: 0,
-            generation: None,
         }
     }
 

@@ -2,12 +2,15 @@
 //! responses, and it checks the responses that arrive on outbound links.
 
 use super::Membership;
-use super::member_table::Role;
 use crate::base::hash::partitioner::Partitioner;
+use crate::cluster::change::START_EMPTY;
+use crate::cluster::epoch::{Epoch, format_node_id};
+use crate::cluster::formation::Role;
+use crate::cluster::formation::{Refusal, RefusalKind};
 use crate::http::fields;
 use crate::node::messages::mesh::InboundPeer;
 use crate::node::peer::link::accept::HandshakeRejection;
-use crate::node::peer::link::cause::Reason;
+use crate::node::peer::link::cause::{Cause, Reason};
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::Handshake;
 use crate::node::shared::send_buffer::SendBuffer;
@@ -60,7 +63,6 @@ impl Membership {
             cores: identity.cores,
             shards: identity.shards,
             proof: proofs.as_ref().map(|proofs| proofs.sent),
-            is_replacement: self.known_members.replaced.contains(theirs.from),
         };
         let inbound = InboundPeer {
             name: theirs.from.to_owned(),
@@ -89,7 +91,7 @@ impl Membership {
     ) -> Result<(), HandshakeRejection> {
         let epoch = theirs.epoch;
         let member_table = &peers.member_table;
-        let identity_check = self.known_members.validate(peers, theirs.from, theirs.node, epoch);
+        let identity_check = check_directory(&member_table.epoch, theirs.from, theirs.node, epoch);
         let settings_check = hello::check_compatible(mine, theirs);
         if let Err(mismatch) = &settings_check
             && !matches!(mismatch.field, Field::Topology(_))
@@ -99,14 +101,20 @@ impl Membership {
         if let Some(text) = member_table.exclusion_reason() {
             return Err(HandshakeRejection::TryLater(Reason { cause: member_table.exclusion_cause(), text }));
         }
+        let is_forming = member_table.role == Role::Forming;
+        if is_forming && settings_check.is_err() && (epoch > 0 || mine.fields == theirs.fields) {
+            return Err(self.rejection_of_member());
+        }
         // An identity error takes precedence over a topology mismatch. A member that has lost both its disk and a
-        // setting must learn about the disk, or it would serve.
+        // setting must learn about the disk.
         if let (Err(mismatch), Ok(())) = (settings_check, &identity_check) {
-            let mut why = Reason::from(mismatch);
-            if self.serving.is_list_confirmed {
-                why.text.push_str(hello::MAJORITY_LIST_SUFFIX);
+            let number = member_table.epoch.number;
+            if epoch == 0 && number > 0 && member_table.epoch.member(theirs.from).is_some() {
+                return Err(HandshakeRejection::TryLater(
+                    format!("{} has not heard of epoch {number} yet", theirs.from).into(),
+                ));
             }
-            return Err(self.reject_handshake(theirs.from, why));
+            return Err(self.reject_handshake(theirs.from, mismatch));
         }
         let is_member = member_table.find(theirs.from).is_some_and(|node| member_table.others.contains(&node));
         let not_a_member = Reason::from("it is not a member of this cluster");
@@ -115,13 +123,21 @@ impl Membership {
             _ if epoch > member_table.epoch.number && mine.topology == theirs.topology => {
                 return Err(HandshakeRejection::TryLater(format!("it has not heard of epoch {epoch} yet").into()));
             }
-            _ if !is_member && member_table.epoch.number == 0 => {
-                return Err(self.reject_handshake(theirs.from, not_a_member));
-            }
             identity_check => identity_check.err().unwrap_or(not_a_member),
         };
         self.reject_handshake(theirs.from, why.clone());
         Err(HandshakeRejection::WrongIdentity(why))
+    }
+
+    /// Returns the answer of a node without an epoch to a member of a cluster.
+    fn rejection_of_member(&self) -> HandshakeRejection {
+        match &self.serving.start_refusal {
+            Some(Refusal { kind: RefusalKind::OtherDirectory, remedy, .. }) => {
+                let why = format!("{} has a new or another data directory; {remedy}", self.config.own_name());
+                HandshakeRejection::Mismatch(Cause::OtherDirectory.with_text(why))
+            }
+            _ => HandshakeRejection::TryLater("it has not become a member yet".into()),
+        }
     }
 
     /// Logs the rejection of a handshake, at most once a minute, and returns it as a settings mismatch.
@@ -141,19 +157,34 @@ impl Membership {
         let name = peers.member_table.name(node).to_owned();
         let node_uuid = handshake.node_uuid;
         let epoch = handshake.epoch;
-        if let Err(why) = self.known_members.validate(peers, &name, node_uuid, epoch) {
+        if let Err(why) = check_directory(&peers.member_table.epoch, &name, node_uuid, epoch) {
             return peers.on_mismatch(net, link_id, why);
         }
-        self.known_members.meet(&name, node_uuid);
         if self.rollback_guard.check_handshake(peers, &name, handshake) {
             self.stop_serving_if_rolled_back(peers);
             let why = "this node may run on an old copy of its directory";
             return peers.drop_link(net, link_id, why);
         }
-        if handshake.is_replacement {
-            self.on_accepted_as_replacement(peers, node);
-        }
         peers.open(net, handshake);
-        self.update_serving_state(peers);
+        self.serving.update(peers);
+    }
+}
+
+/// Checks whether the member called `name` may have the directory `node`, and be in the epoch `number`.
+///
+/// A node with another directory has a member's name but not its data, and would answer reads as if it had every write.
+/// An epoch that is older than one that the member is known to have stored reveals a rolled-back directory.
+fn check_directory(epoch: &Epoch, name: &str, node: u128, number: u64) -> Result<(), Reason> {
+    match epoch.member(name) {
+        Some(member) if !member.matches_directory(&format_node_id(node)) => Err(Cause::OtherDirectory.with_text(format!(
+            "{name} has a new or another data directory, {node:032x}; it is a member with {}; its log says what to do",
+            member.node
+        ))),
+        Some(member) if number < member.had => Err(Cause::OldDirectory.with_text(format!(
+            "{name} is in epoch {number} and has been in {}: it runs on an old copy of its data directory; \
+             {START_EMPTY}, then kvstore cluster replace {name}",
+            member.had
+        ))),
+        _ => Ok(()),
     }
 }

@@ -9,7 +9,9 @@ use std::rc::Rc;
 use crate::base::member::NodeId;
 use crate::cluster::change::START_EMPTY;
 use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
+use crate::cluster::formation::Role;
 use crate::cluster::placement::Placement;
+use crate::data_dir::epoch_file::EpochFile;
 use crate::node::peer::config::ClusterSettings;
 use crate::node::peer::link::cause::Cause;
 
@@ -20,38 +22,34 @@ pub(crate) struct MemberTable {
     me: NodeId,
     pub epoch: Rc<Epoch>,
     pub role: Role,
-    /// The other members, sorted. It is empty if this node is not a member.
+    /// The other members, sorted. It is empty unless this node has links.
     pub others: Rc<[NodeId]>,
 }
 
-/// This node's relation to its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
-    Member,
-    /// The node was started with `-join`, and has not been added yet.
-    Waiting,
-    /// The node was removed, or it has a member's name but not that member's data directory.
-    NotMember,
-    /// The node runs on a rolled-back copy of a member's data directory.
-    RolledBack,
-}
-
 impl Role {
-    /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
-    pub(crate) fn of(config: &ClusterSettings, epoch: &Epoch, node: u128, is_rolled_back: bool) -> Role {
-        match epoch.member(config.own_name()) {
-            _ if epoch.number == 0 && config.reconfig.waits => Role::Waiting,
-            Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => Role::RolledBack,
-            Some(member) if member.matches_directory(&format_node_id(node)) => Role::Member,
-            _ => Role::NotMember,
+    /// Determines the role of this node, whose data directory has the identity `node` and the file `stored`.
+    pub(crate) fn of(config: &ClusterSettings, node: u128, stored: &EpochFile) -> Role {
+        let Some(epoch) = &stored.epoch else {
+            return Role::without_epoch(config);
+        };
+        match epoch.seat_of(config.own_name(), &format_node_id(node)) {
+            _ if config.reconfig.reforms && !stored.is_reformed && !epoch.is_forced => Role::Reforming,
+            None => Role::NotMember,
+            Some(_) if stored.is_rolled_back => Role::RolledBack,
+            Some(seat) if seat.name != config.own_name() => Role::Moving,
+            Some(_) => Role::Member,
         }
+    }
+
+    fn without_epoch(config: &ClusterSettings) -> Role {
+        if config.reconfig.waits { Role::Waiting } else { Role::Forming }
     }
 }
 
 impl MemberTable {
-    /// Creates the table for epoch 0, from the settings. `node` is the identity of this node's data directory.
-    pub(crate) fn new(config: &ClusterSettings, node: u128) -> MemberTable {
-        let epoch = Rc::new(config.first_epoch(0, |_| None));
+    /// Creates the table of a node without an epoch, from the settings.
+    pub(crate) fn new(config: &ClusterSettings) -> MemberTable {
+        let epoch = Rc::new(config.provisional_epoch());
         let mut table = MemberTable {
             names: epoch.members().map(|member| member.name.clone()).collect(),
             me: config.me,
@@ -59,7 +57,7 @@ impl MemberTable {
             role: Role::Waiting,
             others: Rc::default(),
         };
-        table.adopt(&epoch, Role::of(config, &epoch, node, false));
+        table.adopt(&epoch, Role::without_epoch(config));
         table
     }
 
@@ -69,7 +67,7 @@ impl MemberTable {
             self.register(&member.name);
         }
         let others = epoch.members().filter_map(|member| self.find(&member.name));
-        let mut others: Vec<NodeId> = others.filter(|node| *node != self.me && role == Role::Member).collect();
+        let mut others: Vec<NodeId> = others.filter(|node| *node != self.me && role.has_links()).collect();
         others.sort_unstable();
         self.epoch = Rc::clone(epoch);
         self.role = role;
@@ -116,6 +114,12 @@ impl MemberTable {
         self.epoch.next.is_some() && self.own_member().is_some_and(|own| own.since == self.epoch.number)
     }
 
+    /// True if this node is being filled while most members are complete and `is_up`, so that they can do without it.
+    pub(crate) fn is_spared_while_filled(&self, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let complete = self.epoch.voters().filter_map(|member| self.find(&member.name)).filter(|node| is_up(*node));
+        self.is_joining() && 2 * complete.count() > self.epoch.list.seats.len()
+    }
+
     /// Returns the members that the running change adds.
     pub(crate) fn joiners(&self) -> Vec<NodeId> {
         self.epoch.joining_members().filter_map(|member| self.find(&member.name)).collect()
@@ -124,19 +128,21 @@ impl MemberTable {
     /// Returns why this node does not serve, as a node sees it that counts this one as a member.
     pub(crate) fn exclusion_cause(&self) -> Option<Cause> {
         match self.role {
-            Role::Member => None,
+            Role::Member | Role::Forming | Role::Moving | Role::Reforming => None,
             Role::Waiting => Some(Cause::OtherDirectory),
             Role::NotMember => self.epoch.member(self.name(self.me)).map(|_| Cause::OtherDirectory),
             Role::RolledBack => Some(Cause::OldDirectory),
         }
     }
 
-    /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
+    /// Returns why this node does not serve and what the operator can do, or `None` if it has links.
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
         let me = self.name(self.me);
         let number = self.epoch.number;
         Some(match self.role {
-            Role::Member => return None,
+            Role::Member | Role::Forming => return None,
+            Role::Moving => format!("{me} has another name than in epoch {number}, and waits for all members"),
+            Role::Reforming => format!("{me} was started with -reform, and waits for all nodes in its -peers"),
             Role::Waiting => format!(
                 "{me} waits to be taken in: kvstore cluster add {me} on any member, or replace {me} if it was one"
             ),
@@ -150,7 +156,8 @@ impl MemberTable {
                  again, {START_EMPTY} and -join"
             ),
             Role::RolledBack => format!(
-                "{me} runs on an old copy of its data directory: {START_EMPTY}, then kvstore cluster replace {me}"
+                "{me} runs on an old copy of its data directory: {START_EMPTY}, then kvstore cluster replace {me}; \
+                 if all members were put back to snapshots, start all of them once with -reform"
             ),
         })
     }

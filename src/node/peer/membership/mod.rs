@@ -1,18 +1,12 @@
-//! One core's view of the cluster membership: the replica placement, and the files that record the other members.
+//! One core's view of the cluster membership: the replica placement, and whether this node may serve.
 //!
 //! Every core of a member has its own [`Membership`]. A node without a cluster has none. The links stand beside it, in
 //! [`Peers`], and are lent to the methods that need them.
 
 mod availability;
 mod bootstrap;
-mod foreign_slices;
-mod hand_over;
 mod handshake;
-pub(in crate::node) mod identities;
-pub(in crate::node) mod list_edit;
-mod list_start;
 pub(in crate::node) mod member_table;
-mod persistence;
 mod rollback;
 pub(in crate::node) mod serving_state;
 mod view;
@@ -22,30 +16,24 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use self::availability::Unavailable;
-use self::foreign_slices::ForeignSlices;
-use self::hand_over::HandOver;
-use self::identities::KnownMembers;
-use self::member_table::Role;
+use self::bootstrap::Bootstrap;
 use self::serving_state::ServingGate;
 use super::config::ClusterSettings;
 use super::link::peers::Peers;
 use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
 use super::rollback_guard::RollbackGuard;
-use super::small_file::SmallFile;
-use crate::base::bugs;
-use crate::base::bugs::Bug;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::history::list_change::ListChange;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
-use crate::cluster::bootstrap::Bootstrap;
-use crate::cluster::epoch::Epoch;
+use crate::cluster::epoch::{Epoch, format_node_id};
+use crate::cluster::formation::MemberCopy;
+use crate::cluster::formation::Role;
 use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::data_dir::backup::label::Origin;
 use crate::data_dir::epoch_file::EpochFile;
-use crate::data_dir::members_file::{self, ConfirmedList, MembersFile};
+use crate::data_dir::old_members::OldMembers;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::failure::Failure;
 use crate::node::shared::logging::Logger;
@@ -69,7 +57,8 @@ pub(crate) struct Membership {
     unavailable: RefCell<Unavailable>,
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
-    pub known_members: KnownMembers,
+    /// The slices that this data directory replicates, also if its name has yet to change.
+    pub own_slices: Slices,
     /// The backup from which this node's data directory was restored, if any.
     pub origin: Option<Origin>,
     /// This core's view of which slices the local replica is still missing.
@@ -80,18 +69,10 @@ pub(crate) struct Membership {
     views: Vec<ClusterView>,
     /// The members that have been seen to use this node with all their cores, shortly after its start.
     users: Vec<NodeId>,
-    pub hand_over: HandOver,
-    pub list_change: ListChange,
-    pub foreign_slices: ForeignSlices,
-    /// The last list that was confirmed before this start.
-    confirmed: Option<ConfirmedList>,
+    /// False if the directory is known to have no rows of slices that it has given up. Only core 0 ever knows that.
+    pub may_have_foreign_rows: bool,
     /// The data directory.
     pub dir: PathBuf,
-    /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
-    /// missing.
-    members_file: SmallFile,
-    /// True if `MEMBERS` must be rewritten, because the bootstrap state or the member list has changed.
-    members_file_changed: bool,
 }
 
 impl Membership {
@@ -105,88 +86,81 @@ impl Membership {
             zone_coverage: ZoneCoverage::Present,
             unavailable: RefCell::default(),
             shared: Vec::new(),
+            own_slices: Slices::NONE,
             logger,
             config: Rc::clone(config),
             users: Vec::new(),
             views: vec![ClusterView::default(); usize::from(peers.identity.cores)],
-            known_members: KnownMembers::default(),
             origin: None,
-            bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
+            bootstrap: Bootstrap::default(),
             serving: ServingGate::default(),
             rollback_guard: RollbackGuard::default(),
-            members_file_changed: false,
-            hand_over: HandOver::default(),
-            list_change: ListChange::default(),
-            foreign_slices: ForeignSlices::default(),
-            confirmed: None,
+            may_have_foreign_rows: true,
             dir: dir.to_owned(),
-            members_file: SmallFile::new(dir.join(members_file::FILE)),
         }
     }
 
-    /// Restores the state that an earlier process recorded in `MEMBERS` and `EPOCH`, and applies `-reform`. Returns
-    /// what `EPOCH` must contain from now on.
-    pub(crate) fn restore(
-        &mut self,
-        peers: &mut Peers,
-        members_file: MembersFile,
-        mut epoch_file: EpochFile,
-    ) -> EpochFile {
-        let reforms = self.config.reconfig.reforms;
-        if bugs::is_active(Bug::FlagsWin) {
-            epoch_file.epoch = None;
-        }
-        let discarded = epoch_file.epoch.take_if(|_| reforms && !epoch_file.is_reformed);
-        self.restore_members(peers, members_file, epoch_file.epoch.is_some() || discarded.is_some());
-        if let Some(before) = &discarded {
-            self.reform(peers);
-            self.list_change.has_new_replica_sets = true;
-            epoch_file = epoch_file.reformed(before.era);
-        }
-        epoch_file.is_reformed &= reforms;
-        let epoch =
-            Rc::new(epoch_file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(epoch_file.salt, |_| None)));
-        epoch_file.former.iter().for_each(|name| peers.member_table.register(name));
-        self.set_epoch(peers, &epoch, self.role_in(peers, &epoch, epoch_file.is_rolled_back));
+    /// Restores the state that an earlier process has recorded. `old` is the file `MEMBERS`, if there still is one.
+    pub(crate) fn restore(&mut self, peers: &mut Peers, stored: &EpochFile, old: Option<&OldMembers>) {
+        let epoch = Rc::new(stored.epoch.clone().unwrap_or_else(|| self.config.provisional_epoch()));
+        stored.former.iter().for_each(|name| peers.member_table.register(name));
+        self.set_epoch(peers, &epoch, Role::of(&self.config, peers.node_uuid(), stored));
         peers.oldest_epoch = epoch.number;
         self.switch_placement(peers);
-        peers.log_lines(&self.startup_messages(peers, discarded.as_ref()));
-        epoch_file
+        if let Some(old) = old.filter(|_| stored.epoch.is_some() && !epoch.is_forced) {
+            let mut missing = old.lacks.clone();
+            missing.intersect(&self.own_slices);
+            let senders =
+                epoch.members().filter(|member| member.name != self.config.own_name() && old.awaits(&member.name));
+            self.bootstrap =
+                Bootstrap::new(missing, senders.filter_map(|member| peers.member_table.find(&member.name)).collect());
+        }
+        peers.log_lines(&self.startup_messages(peers, stored));
     }
 
-    /// Returns the startup log messages about which member list is in effect. `discarded` is the epoch that `-reform`
-    /// has discarded, if any.
-    fn startup_messages(&self, peers: &Peers, discarded: Option<&Epoch>) -> Vec<LogLine> {
-        let config = &self.config;
+    /// Returns the startup log messages about which member list is in effect.
+    fn startup_messages(&self, peers: &Peers, stored: &EpochFile) -> Vec<LogLine> {
+        let mut lines = Vec::new();
+        if let Some(epoch) = stored.epoch.as_ref().filter(|_| peers.member_table.role == Role::Member)
+            && let Ok(list) = epoch.list.topology()
+            && list != self.config.topology
+            && epoch.next.is_none()
+        {
+            lines.push(LogLine::Info(format!("epoch {} counts, not the flags: {}", epoch.number, list.fields())));
+            lines.extend(list.balance_advice().map(LogLine::Info));
+        }
+        lines.extend(self.layout_advice(peers).map(|advice| LogLine::Info(advice.to_owned())));
+        if stored.is_reformed {
+            let line = "-reform is ignored, because the last start had it too: start once without it";
+            lines.push(LogLine::Warn(line.to_owned()));
+        }
+        lines
+    }
+
+    /// Returns this node's name, and the file `EPOCH` for a backup. An error explains why a backup made now would be
+    /// incomplete without any sign of it.
+    pub(crate) fn for_backup(&self, peers: &Peers) -> Result<(String, EpochFile), String> {
         let epoch = &peers.member_table.epoch;
-        let decided = epoch.list.topology().ok().filter(|list| *list != config.topology && epoch.number > 0);
-        let decided = decided
-            .map(|list| LogLine::Info(format!("epoch {} counts, not the flags: {}", epoch.number, list.fields())));
-        let reform = match discarded {
-            Some(before) => Some(format!(
-                "epoch {} is given up, and the flags count; remove -reform before the next start",
-                before.number
-            )),
-            None if config.reconfig.reforms && epoch.number > 0 => {
-                Some("-reform is ignored, because the last start had it too: start once without it".to_owned())
-            }
-            None => None,
-        };
-        let is_voted_and_stable = epoch.number > 0 && epoch.next.is_none();
-        let advice = epoch.list.topology().ok().filter(|_| is_voted_and_stable).and_then(|list| list.balance_advice());
-        let advice = advice.into_iter().chain(self.layout_advice(peers).map(str::to_owned));
-        decided.into_iter().chain(advice.map(LogLine::Info)).chain(reform.map(LogLine::Warn)).collect()
+        if peers.member_table.role != Role::Member {
+            return Err(self.may_serve(peers, false).err().map(|refusal| refusal.why).unwrap_or_default());
+        }
+        if self.has_rows_under_way() {
+            return Err("this node is still sending or being sent rows that a replica lacks".to_owned());
+        }
+        if epoch.next.is_some() {
+            return Err(format!("epoch {} is moving: {}; wait for its end", epoch.number, epoch.what));
+        }
+        let name = self.config.own_name().to_owned();
+        let list = epoch.list.clone();
+        let copy = MemberCopy { list, name: name.clone(), is_left_out: false, owes_rows: false, group_separator: None };
+        let mut to_clean = if self.may_have_foreign_rows { Slices::ALL } else { Slices::NONE };
+        to_clean.subtract(&self.own_slices);
+        Ok((name, EpochFile::of_copy(copy, to_clean)))
     }
 
-    /// Returns a number that differs for each epoch, and for each member list in the settings.
+    /// Returns a number that differs for each epoch of each cluster.
     pub(crate) fn placement_id(&self, peers: &Peers) -> u64 {
         peers.member_table.epoch.era.wrapping_add(self.placement.number)
-    }
-
-    /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
-    /// that this core has detected in another way counts too.
-    pub(crate) fn role_in(&self, peers: &Peers, epoch: &Epoch, is_rolled_back: bool) -> Role {
-        Role::of(&self.config, epoch, peers.node_uuid(), is_rolled_back || self.rollback_guard.is_rolled_back())
     }
 
     /// Adopts a new epoch while the node runs, and resets the links to new and lost members. Returns the members that
@@ -198,32 +172,33 @@ impl Membership {
         epoch: &Rc<Epoch>,
         role: Role,
     ) -> Vec<NodeId> {
+        if epoch.era != peers.member_table.epoch.era {
+            // A new cluster takes each of its directories as it is.
+            self.rollback_guard.state.is_rolled_back = false;
+            peers.generations.clear();
+            self.bootstrap = Bootstrap::default();
+        }
         let joiners = self.set_epoch(peers, epoch, role);
         peers.reset_links(net, &joiners);
-        self.members_file_changed = true;
-        self.update_serving_state(peers);
+        let member_table = &peers.member_table;
+        let was_founder = |node| epoch.member(member_table.name(node)).is_some_and(|member| member.since == 0);
+        self.bootstrap.retain_senders(was_founder);
+        self.may_have_foreign_rows = true;
+        self.serving.start_refusal = None;
+        self.serving.update(peers);
         joiners
     }
 
     /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
     /// new to this core.
     fn set_epoch(&mut self, peers: &mut Peers, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
-        let known_nodes = peers.peers.len();
+        let role = role.unless_rolled_back(self.rollback_guard.is_rolled_back());
+        let was_member = peers.member_table.role == Role::Member;
         let joiners = peers.set_epoch(epoch, role);
-        let member_table = &peers.member_table;
-        // A member that joined through an epoch got its rows by streaming. If either node is such a member, this node
-        // does not wait for dirty slices from the other.
-        let has_joined = member_table.own_member().is_some_and(|own| own.since > 0);
-        for node in member_table.nodes().filter(|node| *node != self.config.me) {
-            let since = epoch.member(member_table.name(node)).map(|member| member.since);
-            if node.index() >= known_nodes || (epoch.number > 0 && (has_joined || since != Some(0))) {
-                self.bootstrap.release(node);
-            }
-        }
-        self.serving.is_list_confirmed |= epoch.number > 0;
-        self.serving.routes_as_member &= role == Role::Member;
+        self.serving.is_starting = role.is_starting() || self.serving.is_starting && role == Role::Member;
+        self.serving.routes_as_member &= was_member && role == Role::Member;
         self.serving.drain_step = None;
-        self.update_serving_state(peers);
+        self.serving.update(peers);
         joiners
     }
 
@@ -241,8 +216,8 @@ impl Membership {
         while let Some(event) = peers.events.pop_front() {
             match event {
                 LinkEvent::Handshake(handshake) => self.on_handshake(peers, net, &handshake),
-                LinkEvent::Mismatch => self.update_serving_state(peers),
-                LinkEvent::PendingReport { node, has_pending } => self.on_pending_report(peers, node, has_pending),
+                LinkEvent::Mismatch => self.serving.update(peers),
+                LinkEvent::NothingPending(node) => self.on_nothing_pending(peers, node),
             }
         }
     }
@@ -250,16 +225,17 @@ impl Membership {
     /// Does the periodic work of the links, whose timeouts may change the serving state.
     pub(crate) fn tick(&mut self, peers: &mut Peers, net: &mut Net) {
         peers.tick(net, self.rollback_guard.tombstones.purged_ms);
-        self.update_serving_state(peers);
+        self.serving.update(peers);
         peers.flush(net);
     }
 
     /// Switches the routing of requests to the placement of the latest epoch.
     pub(crate) fn switch_placement(&mut self, peers: &Peers) {
         self.update_placement(peers);
-        let exclusion = peers.member_table.exclusion_reason();
-        self.serving.routes_as_member = exclusion.is_none();
-        peers.log_lines(exclusion.map(LogLine::Info).as_slice());
+        self.serving.routes_as_member = peers.member_table.role == Role::Member;
+        self.serving.is_starting = peers.member_table.role.is_starting();
+        self.serving.update(peers);
+        peers.log_lines(peers.member_table.exclusion_reason().map(LogLine::Info).as_slice());
     }
 
     /// Takes the placement of the latest epoch, without changing whether clients are served.
@@ -273,38 +249,13 @@ impl Membership {
                 self.shared[node.index()].insert(slice);
             }
         }
+        let seat = member_table.epoch.seat_of(self.config.own_name(), &format_node_id(peers.node_uuid()));
+        let seat = seat.and_then(|seat| member_table.find(&seat.name));
+        self.own_slices = seat.map_or(Slices::NONE, |node| placement.slices_of(node));
         self.quorums = self.default_quorums(placement.replication_factor());
         self.zone_coverage = placement.zone_coverage(me);
         self.unavailable.take();
         self.placement = placement;
-    }
-
-    /// True if the local replica is bootstrapping or, in epoch 0, if another member's may lack rows that this node has.
-    ///
-    /// The first vote would drop the slices that this node owes, whose rows may be on no present replica. Its other
-    /// dirty slices are writes that a replica has missed, as a full one does for as long as it is full. They count only
-    /// while that replica is down, because it cannot report then whether it is bootstrapping.
-    pub(crate) fn has_incomplete_replica(&self, peers: &Peers) -> bool {
-        let is_down = |node: NodeId| !peers.is_reachable(node);
-        let must_send = |view: &ClusterView| {
-            let mut targets = (0..).map(NodeId).zip(&view.has_dirty_slices);
-            view.owes_slices || targets.any(|(node, is_dirty)| *is_dirty && is_down(node))
-        };
-        self.placement.number == 0 && self.views.iter().any(must_send) || self.bootstrap.incomplete_slices().is_some()
-    }
-
-    /// True unless this node knows that it neither sends nor awaits rows after a change of the settings.
-    pub(crate) fn may_be_rebalancing(&self, peers: &Peers) -> bool {
-        if self.placement.number > 0 {
-            return false;
-        }
-        // A core that has not reported yet has no entries in `has_dirty_slices`.
-        let may_owe = self.views.iter().any(|view| view.owes_slices || view.has_dirty_slices.is_empty());
-        let may_send = |node: NodeId| match peers.peers[node.index()].may_have_rows_pending {
-            Some(may_have_rows_pending) => may_have_rows_pending,
-            None => !self.serving.has_probed_peers || peers.is_linked(node),
-        };
-        may_owe || self.bootstrap.awaited().next().is_some() || peers.others().any(may_send)
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.
@@ -341,20 +292,6 @@ impl Membership {
     /// and R.
     pub(crate) fn replicas_needed(&self) -> u16 {
         self.quorums.0.max(self.quorums.1)
-    }
-
-    /// Returns the slices that must be sent in full to a member after this start, because it has a new data directory
-    /// or because the member list has changed. `has_rows` says whether there are any rows to send.
-    pub(crate) fn slices_to_send_in_full(&self, node: NodeId, has_rows: bool) -> Slices {
-        let mut slices = if self.config.accept.contains(&node) && self.placement.number == 0 {
-            self.shared_slices(node)
-        } else {
-            Slices::NONE
-        };
-        if has_rows {
-            slices.union(self.hand_over.slices_for(node));
-        }
-        slices
     }
 
     /// Returns the slices that the given member and this node both replicate.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::Membership;
-use super::member_table::Role;
+use crate::cluster::formation::Role;
 use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::RollbackState;
 

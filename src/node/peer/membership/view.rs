@@ -51,7 +51,7 @@ impl Membership {
         self.views[core] = view;
         self.note_users(peers);
         let mut others = self.views.iter().enumerate().filter(|(core, _)| *core != self.rt.core());
-        self.serving.has_non_member_core = others.any(|(_, view)| view.not_member);
+        self.serving.has_non_member_core = others.any(|(_, view)| view.not_routing);
     }
 
     /// Returns the view of the node, which is the worst that any of its cores sees.
@@ -109,19 +109,23 @@ impl Membership {
         let is_local = self.default_level == ConsistencyLevel::LocalQuorum;
         ClusterView {
             peers: nodes.map(peer_status).collect(),
-            not_member: !self.serving.routes_as_member,
+            not_member: !self.serving.routes_as_member && !self.serving.is_starting,
+            not_routing: !self.serving.routes_as_member,
             leaving: self.serving.routes_as_member && is_being_removed || self.serving.drain_step.is_some(),
-            joining: self.serving.state == ServingState::Undecided
+            joining: self.serving.state == ServingState::Starting
                 || !self.serving.has_probed_peers
-                // After a restart, the node would wait for all members again.
-                || self.rt.core() == 0 && self.serving.is_stored_as_awaiting
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
+            filling: peers.member_table.is_spared_while_filled(|node| peers.is_reachable(node)),
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
-            no_quorum: self.is_cut_off(peers),
+            no_quorum: self.is_cut_off(peers)
+                || self.serving.routes_as_member
+                    && !self.serving.has_met_half
+                    && self.replicas_needed() > 1
+                    && !is_local,
             refused: matches!(
                 self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_) | ServingState::Upgrading
-            ),
+            ) || self.serving.is_start_refused(),
             skewed: peers.clocks.excessive_skew_ms().is_some() || self.serving.has_no_clock_bound,
             no_clock_bound: self.serving.has_no_clock_bound,
             ahead_tenths: -peers.clocks.offset_ms() / 100,
@@ -129,7 +133,6 @@ impl Membership {
             unlinked: false,
             has_dirty_slices: Vec::new(),
             owes_slices: false,
-            relies_on_tombstones: self.rt.core() == 0 && self.hand_over.relies_on_tombstones(),
         }
     }
 }

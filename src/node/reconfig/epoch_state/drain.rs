@@ -12,8 +12,8 @@ use super::EpochState;
 use crate::base::limits::DRAIN_TIMEOUT;
 use crate::cluster::epoch::{Epoch, MemberConfig};
 use crate::cluster::epoch_rpc::{EpochOp, NodeReport};
+use crate::cluster::formation::Role;
 use crate::node::messages::epoch::{DrainStep, EpochMsg};
-use crate::node::peer::membership::member_table::Role;
 
 /// How often a draining node checks its cores, and is asked whether it has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

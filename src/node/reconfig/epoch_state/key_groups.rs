@@ -6,14 +6,14 @@
 use super::EpochState;
 use crate::base::hash::partitioner::Partitioner;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest};
+use crate::cluster::formation::Role;
 use crate::data_dir::identity;
 use crate::node::messages::epoch::EpochMsg;
-use crate::node::peer::membership::member_table::Role;
 
 impl EpochState {
     /// Checks whether to answer a node with the partitioner `theirs`, and adopts that if this node waits to join.
     pub(super) async fn agree_on_partitioner(&self, theirs: Partitioner, request: &EpochRequest) -> Result<(), String> {
-        let asks_to_join = matches!(request.wish, EpochOp::Join(_)) && request.epoch.number == 0;
+        let asks_to_join = matches!(request.wish, EpochOp::Join(_));
         if asks_to_join || theirs == self.partitioner.get() && self.is_partitioner_durable.get() {
             return Ok(());
         }

@@ -65,7 +65,8 @@ impl OldReplicas {
                 others.entry(*node).or_default().insert(slice);
             }
         }
-        others.retain(|node, _| *node != me && !placement.lost.contains(node));
+        // In a forced epoch, each member sends its own past.
+        others.retain(|node, _| *node != me && !placement.lost.contains(node) && placement.forced_senders.is_empty());
         OldReplicas { ring: Rc::clone(&placement.ring), me, shard_count: shards.owners.shards(), others: others.into() }
     }
 

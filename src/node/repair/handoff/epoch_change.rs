@@ -63,20 +63,36 @@ impl ShardHints {
         })
     }
 
-    /// Drops the dirty slices that their target no longer replicates. After epoch 0, it also drops those that this node
-    /// no longer replicates, because a vote has proved that they were handed over.
-    pub(crate) fn drop_obsolete_dirty_slices(&mut self, members: &Membership) {
+    /// Passes the dirty slices of each member that has moved on to its new name.
+    pub(crate) fn follow_directories(&mut self, cluster: &ClusterState) {
+        let member_table = &cluster.peers.member_table;
+        let mut moved = Vec::new();
+        for (name, target) in member_table.names().iter().zip(&mut self.targets) {
+            let directory = member_table.epoch.member(name).map(|member| member.node.clone()).unwrap_or_default();
+            let before = std::mem::replace(&mut target.directory, directory);
+            let seat = member_table.epoch.members().find(|member| !before.is_empty() && member.node == before);
+            if let Some(node) = seat.filter(|seat| seat.name != *name).and_then(|seat| member_table.find(&seat.name)) {
+                moved.push((node, target.state.dirty_slices().clone()));
+            }
+        }
+        for (node, slices) in moved {
+            let target = &mut self.targets[node.index()];
+            target.shared = None;
+            slices.iter().for_each(|slice| target.mark_dirty(&cluster.members, node, slice));
+        }
+    }
+
+    /// Drops the dirty slices that their target or this node no longer replicates, because a change has handed them
+    /// over. A node that is not a member cannot tell.
+    pub(crate) fn drop_obsolete_dirty_slices(&mut self, cluster: &ClusterState) {
+        if cluster.peers.member_table.role.is_starting() {
+            return;
+        }
         for (node, target) in (0..).map(NodeId).zip(&mut self.targets) {
             let dirty_before = target.state.dirty_slices().len();
-            if members.placement.number > 0 {
-                let shared = members.shared_slices(node);
-                target.state.retain_dirty(&shared);
-                target.shared = Some(Box::new(shared));
-            } else if node == members.config.me {
-                target.state.retain_dirty(&Slices::NONE);
-            } else if dirty_before > 0 {
-                target.state.retain_dirty(&members.placement.slices_of(node));
-            }
+            let sendable = cluster.members.sendable_slices(&cluster.peers, node);
+            target.state.retain_dirty(if node == cluster.members.config.me { &Slices::NONE } else { &sendable });
+            target.shared = Some(Box::new(sendable));
             target.unsaved |= target.state.dirty_slices().len() != dirty_before;
         }
     }
@@ -107,14 +123,13 @@ pub(super) fn can_process_hints(cluster: &ClusterState, node: NodeId) -> bool {
 }
 
 impl ReplicaRepair {
-    /// Returns the slices that this node no longer replicates, and that this core has yet to hand over.
-    pub(crate) fn unsent_slices(&self, members: &Membership) -> Slices {
-        let mut unsent = Slices::NONE;
+    /// True if this core has yet to hand over slices that this node no longer replicates.
+    pub(crate) fn owes_slices(&self, cluster: &ClusterState) -> bool {
+        let mut dirty = Slices::NONE;
         for target in self.hints.iter().flat_map(|hints| &hints.targets) {
-            unsent.union(target.state.dirty_slices());
+            dirty.union(target.state.dirty_slices());
         }
-        unsent.subtract(&members.shared_slices(members.config.me));
-        unsent
+        !cluster.members.own_slices.includes(&dirty)
     }
 
     /// Redirects the hints whose slices their target no longer replicates, by storing them again for the current
@@ -130,7 +145,7 @@ impl ReplicaRepair {
         let placement = &cluster.members.placement;
         let slice = |hint: &Hint| shards.partitioner().hash(&hint.key).slice();
         let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
-        if placement.number == 0 || !hints.iter().any(is_misdirected) {
+        if !hints.iter().any(is_misdirected) {
             return false;
         }
         hints.retain(is_misdirected);

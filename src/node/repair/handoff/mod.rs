@@ -46,7 +46,7 @@ use crate::wire::protocol::Message;
 
 mod dropped_hints;
 mod epoch_change;
-pub(in crate::node) mod start;
+mod start;
 
 use self::dropped_hints::min_hint_version;
 
@@ -90,11 +90,12 @@ pub(super) struct TargetHandoff {
     saving: bool,
     /// The earliest time for the next write of the dirty slices, after one has failed.
     save_from: Instant,
-    /// The slices that the member and this node both replicate. It is `None` in epoch 0, in which other slices may be
-    /// dirty too.
+    /// The slices that may be sent to the member, or `None` while they are not known.
     shared: Option<Box<Slices>>,
     /// While a change has declared the member's directory lost, the epoch in which that directory had joined.
     lost_directory: Option<u64>,
+    /// The data directory that the member has in the current placement. It is empty for a former member.
+    directory: String,
 }
 
 /// The step of a handoff that is in progress for one member.
@@ -562,6 +563,7 @@ impl TargetHandoff {
             save_from: Instant::default(),
             shared: None,
             lost_directory: None,
+            directory: String::new(),
         }
     }
 

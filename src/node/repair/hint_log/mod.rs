@@ -158,11 +158,6 @@ impl HintLog {
         self.inner.borrow_mut().targets.push(Target::new(name));
     }
 
-    /// Forgets all but the first `count` targets. Their rows stay in the log.
-    pub(crate) fn truncate_targets(&self, count: usize) {
-        self.inner.borrow_mut().targets.truncate(count);
-    }
-
     /// Sets the number of shards of this node that share the disk space for hints. The default is one.
     pub(crate) fn divide_disk(&self, shard_count: u16) {
         self.shard_count.set(shard_count);

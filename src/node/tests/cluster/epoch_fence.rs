@@ -33,12 +33,16 @@ pub(super) struct Link<'t> {
 
 impl<'t> Link<'t> {
     pub(super) fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
-        // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
+        // The handshake says that B has persisted its current epoch, but the requests on the link are of the first.
         let mut client = Client::connect(&cluster.client, address(A), 0);
         let purpose = if is_rpc { Purpose::Rpc } else { Purpose::Link { initiator_core: 0 } };
         let head = handshake_request_for(cluster, purpose, cluster.metric(B, "epoch"));
         assert_eq!(cluster.world.run(&cluster.client, client.request(&head)), "101 ");
-        Link { cluster, client }
+        let mut link = Link { cluster, client };
+        if !is_rpc {
+            link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 1, newest: 1 }));
+        }
+        link
     }
 
     pub(super) fn send(&mut self, message: &Message<'_>) {
@@ -123,10 +127,10 @@ fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
         let mut link = Link::open(&cluster, false);
         let keys = || (0..12).map(|n| format!("k{n}"));
         assert!(keys().all(|key| link.write(&key)));
-        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 1, newest: 1 }));
+        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 2, newest: 2 }));
         cluster.request_change(A, ADD_C);
         cluster.world.run_for(LAG);
-        assert_eq!(cluster.metric(A, "epoch"), 2);
+        assert_eq!(cluster.metric(A, "epoch"), 3);
         keys().all(|key| {
             let read = Message::Read { key: key.as_bytes(), digest_only: false };
             link.request(&read, |response| matches!(response, Message::Got { entry: Some(_) }))
@@ -142,10 +146,10 @@ fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
         let promise = Message::Paxos(PaxosMessage::Prepare { key: b"k", ballot, only_adds_data: true });
         let mut link = Link::open(&cluster, false);
         assert!(link.request(&promise, |response| response == Message::Got { entry: None }));
-        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 2, newest: 0 }));
+        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 3, newest: 1 }));
         cluster.request_change(A, REPLACE_A);
         cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(cluster.metric(C, "epoch"), 2);
+        assert_eq!(cluster.metric(C, "epoch"), 3);
         // C must have received a row that is newer than the ballot, so anything that the promised round sent has no
         // effect.
         cluster.metric(C, "memtable_bytes") > two_members(seed, 2).metric(C, "memtable_bytes")
@@ -156,10 +160,9 @@ fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
 fn a_membership_vote_survives_a_restart() {
     assert_broken_only_by(Bug::VoteForgotten, |seed| {
         let cluster = two_members(seed, 2);
-        let epoch = cluster.config(A).cluster.unwrap().first_epoch(0, |_| None);
+        let epoch = cluster.stored_epoch(A);
         let promised = |round| {
-            let epoch_request =
-                EpochRequest { epoch: epoch.clone(), wish: EpochOp::Vote(Ballot { round, chance: 0 }, None) };
+            let epoch_request = EpochRequest::new(epoch.clone(), EpochOp::Vote(Ballot { round, chance: 0 }, None));
             let request_json = serde_json::to_vec(&epoch_request).unwrap();
             Link::open(&cluster, true).request(&Message::Epoch(EpochMessage::RpcRequest(&request_json)), |response| {
                 match response {

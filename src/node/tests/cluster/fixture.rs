@@ -1,15 +1,18 @@
 //! The fixture of the cluster tests: nodes, usually three, and a client host in a simulated world.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::checksummed;
 use crate::base::member::NodeId;
+use crate::cluster::epoch::Epoch;
 use crate::cluster::quorum::ChosenQuorums;
 use crate::cluster::ring::{Member, Topology};
+use crate::data_dir::epoch_file::{self, EpochFile};
 use crate::node::NodeConfig;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterSettings, ReconfigOptions};
 use crate::node::tests::boot::{CoreResults, Log, PORT, config, init_disk, start, until_announced};
@@ -65,7 +68,6 @@ pub(crate) struct NodeSetup {
     pub(super) uuid: Cell<u128>,
     pub(super) shards: Cell<u16>,
     pub(crate) cores: usize,
-    pub(super) accept: RefCell<Vec<NodeId>>,
     pub(super) address_cache: AddressCache,
     pub(crate) log: Log,
     pub(super) core_results: CoreResults,
@@ -87,7 +89,6 @@ impl TestCluster {
             uuid: Cell::new(100 + u128::from(node)),
             shards: Cell::new(shards),
             cores: 1 + (seed as usize + usize::from(node)) % 2,
-            accept: RefCell::default(),
             address_cache: (0..count).map(|node| vec![address(node)]).collect(),
             log: Rc::default(),
             core_results: Rc::default(),
@@ -187,7 +188,6 @@ impl TestCluster {
             },
             gc_grace: config.store.gc_grace,
             secrets: self.secret.clone().map(|secret| Latest::new(secret.into())),
-            accept: setup.accept.borrow().clone(),
             is_move_rate_given: false,
             reconfig: ReconfigOptions {
                 replication_factor: self.replication_factor as u16,
@@ -213,11 +213,16 @@ impl TestCluster {
         start(cores, || self.config(node), &setup.log, &setup.core_results)
     }
 
-    /// Like [`TestCluster::boot`], but the node accepts `member` with any data directory, as with `-accept-member`.
-    pub(super) fn boot_accepting(&self, node: u16, member: u16) {
-        self.setup(node).accept.replace(vec![NodeId(member)]);
-        self.boot(node);
-        self.setup(node).accept.take();
+    /// Asks the member `via` to take `node` back with its new directory, as `kvstore cluster replace` does.
+    pub(super) fn replace_in_place(&self, via: u16, node: u16) {
+        let name = &self.identities[usize::from(node)].name;
+        self.request_change(via, &format!(r#"{{"replace":{{"{name}":"{name}"}},"force":true}}"#));
+    }
+
+    /// Returns the epoch that a member has stored.
+    pub(super) fn stored_epoch(&self, node: u16) -> Epoch {
+        let file: EpochFile = checksummed::decode(self.file(node, "EPOCH").as_bytes(), epoch_file::FORMAT).unwrap();
+        file.epoch.expect("a member")
     }
 
     /// Shuts a node down cleanly.

@@ -9,15 +9,17 @@ mod new_member;
 mod pulls;
 mod secrets;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, SHARDS, TestCluster, address, fill, ip_of};
+use crate::base::checksummed;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::{seeds, sized};
 use crate::cluster::ring::{Member, Ring, Topology};
 use crate::http::Method;
+use crate::node::peer::clock_bound::ClockFile;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
 
@@ -113,6 +115,16 @@ impl TestCluster {
         files.collect()
     }
 
+    /// Kills these nodes, and makes them forget the generations of the others, so that they notice no old copy by that.
+    pub(super) fn forget_generations(&self, nodes: &[u16]) {
+        for node in nodes {
+            self.world.kill(ip_of(*node));
+            let mut clock: ClockFile = checksummed::decode(self.file(*node, "CLOCK").as_bytes(), 1).unwrap();
+            clock.generations.clear();
+            self.world.disk(ip_of(*node)).write(Path::new("/data/CLOCK"), &checksummed::encode(&clock));
+        }
+    }
+
     /// Kills the node, and replaces its data directory with `files`.
     pub(super) fn replace_files(&self, node: u16, files: &Files) {
         self.wipe(node, self.setup(node).uuid.get());
@@ -144,11 +156,11 @@ fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
         cluster.apply_change(A, r#"{"remove":["b:1"]}"#);
         cluster.assert_refuses(B, "is no member");
         // The flags list the original members, or no peers at all.
-        for members in [2, 1] {
+        for members in [2, 0] {
             cluster.members = members;
             [A, C].into_iter().for_each(|node| cluster.boot(node));
             cluster.wait_for_health(A, "\"status\":\"ok\"");
-            assert!(cluster.logged(A, "epoch 4 counts, not the flags: members=a:1,c:1"));
+            assert!(cluster.logged(A, "epoch 5 counts, not the flags: members=a:1,c:1"));
             [A, C].into_iter().for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
         }
     }
@@ -187,7 +199,7 @@ fn batches_in_flight_during_an_epoch_change_are_written_completely() {
             }
         });
         cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(cluster.metric(A, "epoch"), 2, "SEED={seed}");
+        assert_eq!(cluster.metric(A, "epoch"), 3, "SEED={seed}");
         let scan = cluster.request(C, &get("/scan?prefix=k"));
         assert_eq!(scan.matches("\"k").count(), BATCHES * ITEMS, "SEED={seed}");
     }
@@ -272,11 +284,11 @@ fn a_node_with_a_different_member_list_serves_nothing() {
         cluster.reforms = true;
         for _ in 0..2 {
             cluster.boot(B);
-            cluster.assert_refuses(B, "has another list of members");
+            cluster.assert_refuses(B, "a:1 has data, and runs without -reform");
             cluster.world.run_for(SETTLE_TIME);
         }
         assert!(!cluster.request(A, &get("/get?key=k1")).contains("another list"));
-        cluster.members = 2;
+        (cluster.members, cluster.reforms) = (2, false);
         cluster.boot(B);
         cluster.world.run_for(SETTLE_TIME);
         (A..=B).for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
@@ -284,18 +296,18 @@ fn a_node_with_a_different_member_list_serves_nothing() {
 }
 
 #[test]
-fn a_member_removed_by_flags_does_not_resurrect_deleted_keys() {
+fn a_member_that_a_reform_has_left_out_does_not_return_by_being_listed() {
     let mut cluster = TestCluster::running(0);
     fill(&cluster, A, "w=3", KEYS);
     for members in [2, 3] {
         (A..=C).for_each(|node| cluster.stop(node));
         cluster.members = members;
-        cluster.reforms = true;
+        cluster.reforms = members == 2;
         (A..members).for_each(|node| cluster.boot(node));
         cluster.world.run_for(SETTLE_TIME);
     }
-    cluster.assert_refuses(C, "another data directory");
-    assert!(cluster.logged(A, "c:1 was taken out of the list"));
+    cluster.assert_refuses(C, "has another list of members");
+    assert_eq!(cluster.stored_epoch(A).list.names(), ["a:1", "b:1"]);
 }
 
 #[test]
@@ -309,16 +321,17 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
     cluster.members = 1;
     cluster.reforms = true;
     cluster.boot(A);
+    cluster.world.run_for(SETTLE_TIME);
     cluster.assert_has_all_keys(A, "r=1");
     cluster.reforms = false;
     cluster.boot(C);
     cluster.world.run_for(SETTLE_TIME);
-    assert_eq!([A, C].map(|node| cluster.metric(node, "epoch")), [0, 2]);
+    assert_eq!([A, C].map(|node| cluster.metric(node, "epoch")), [5, 3]);
     cluster.wipe(B, 201);
-    cluster.boot(B);
+    (cluster.members, cluster.reforms) = (0, true);
+    (A..=B).for_each(|node| cluster.boot(node));
     cluster.apply_change(A, r#"{"add":["b:1"]}"#);
     // A `-reform` flag that was left in place does no harm.
-    cluster.reforms = true;
     cluster.boot(A);
     assert!(cluster.logged(A, "-reform is ignored"));
     cluster.world.kill(ip_of(A));

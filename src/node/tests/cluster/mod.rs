@@ -34,7 +34,6 @@ mod monitoring;
 mod old_members;
 mod prefix_rules;
 mod ranges;
-mod rebalance;
 mod repair;
 mod replication;
 mod rollback;
@@ -63,9 +62,7 @@ fn assert_not_accepted(cluster: &TestCluster, node: u16) {
     ] {
         let refused = cluster.request(node, &request);
         assert!(refused.starts_with("503 "), "{refused}");
-        let remedy = "start each member that refuses it once with -accept-member b:1";
-        let (first_advice, _) = refused.split_once(remedy).expect(&refused);
-        assert!(first_advice.contains("run kvstore cluster replace b:1"), "{refused}");
+        assert!(refused.contains("run kvstore cluster replace b:1"), "{refused}");
         let json = request.replacen("\r\n", "\r\nAccept: application/json\r\n", 1);
         let refused = cluster.request(node, &json);
         assert!(refused.contains("\"error\":\"not_accepted\""), "{refused}");
@@ -79,17 +76,16 @@ fn assert_not_accepted(cluster: &TestCluster, node: u16) {
 fn assert_remedy_is_logged(cluster: &TestCluster, seed: u64) {
     for node in [A, C] {
         cluster.wait_for_health(node, "{\"name\":\"b:1\",\"state\":\"mismatch\"}");
-        let me = NAMES[usize::from(node)];
-        let remedy = format!("start {me} once with -accept-member b:1");
-        assert!(cluster.logged(node, &remedy), "SEED={seed}");
+        let remedy = "kvstore cluster replace b:1";
+        assert!(cluster.logged(node, remedy), "SEED={seed}");
         let log_of_b = cluster.setup(B).log.borrow().clone();
-        assert!(cluster.logged(B, &remedy), "SEED={seed}: the new node logs it too, {log_of_b:#?}");
+        assert!(cluster.logged(B, remedy), "SEED={seed}: the new node logs it too, {log_of_b:#?}");
     }
 }
 
 #[test]
 #[ignore = "long run"]
-fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
+fn a_member_with_a_new_disk_is_refused_until_it_has_replaced_the_old_one() {
     for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         for n in 0..40 {
@@ -97,7 +93,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
             let request = request.replace("/put ", "/put?consistency=all ");
             assert_eq!(cluster.request(A, &request), "200 OK", "SEED={seed}");
         }
-        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
+        assert!(cluster.file(A, "EPOCH").contains(&uuid(101)), "SEED={seed}");
         cluster.wipe(B, 201);
         cluster.boot(B);
         for node in [A, B, C] {
@@ -121,17 +117,14 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
         let refused = cluster.request(A, &get("/get?key=k1&consistency=all"));
         let want = "503 too few replicas can be read: 2 of the 3 needed\n";
         assert_eq!(refused, want, "SEED={seed}");
-        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
+        assert!(cluster.file(A, "EPOCH").contains(&uuid(101)), "SEED={seed}");
 
-        for node in [A, C] {
-            cluster.boot_accepting(node, B);
-        }
+        cluster.replace_in_place(A, B);
         for node in [A, B, C] {
             cluster.wait_for_health(node, "\"status\":\"ok\"");
         }
         cluster.world.run_for(3 * SETTLE_TIME);
-        assert!(cluster.file(A, "MEMBERS").contains(&uuid(201)), "SEED={seed}");
-        // The new disk's identity is now stored, so it need not be accepted again.
+        assert!(cluster.file(A, "EPOCH").contains(&uuid(201)), "SEED={seed}");
         cluster.boot(A);
         cluster.wait_for_health(A, "\"status\":\"ok\"");
         cluster.world.kill(ip_of(A));
@@ -144,10 +137,9 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
     }
 }
 
-/// A has accepted B's new disk, but shares no key with B and so has nothing to send it. C still rejects B, and may have
-/// rows that B lacks. Until C accepts B, A must not trust B's response that a key does not exist.
+/// With N = 1, no other member has the rows of the lost disk. Until the operator gives them up, they are not "not found".
 #[test]
-fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
+fn a_new_disk_causes_no_false_not_found() {
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         cluster.replication_factor = 1;
@@ -157,9 +149,7 @@ fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
         }
         cluster.wipe(B, 201);
         cluster.boot(B);
-        cluster.boot_accepting(A, B);
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-        cluster.wait_for_health(B, "{\"name\":\"a:1\",\"state\":\"up\"}");
+        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"mismatch\"}");
         let mut refused = 0;
         for n in 0..20 {
             let got = cluster.request(A, &get(&format!("/get?key=k{n}")));
@@ -169,8 +159,8 @@ fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
         let scan = cluster.request(A, &get("/scan"));
         assert!(!scan.starts_with("200 "), "SEED={seed}: {scan}");
         assert!((2..15).contains(&refused), "SEED={seed}: {refused}");
-        cluster.boot_accepting(C, B);
-        (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+        cluster.replace_in_place(A, B);
+        cluster.world.run_for(SETTLE_TIME);
         let gone = |n: &u32| cluster.request(A, &get(&format!("/get?key=k{n}"))).starts_with("404 ");
         assert_eq!((0..20).filter(gone).count() as u32, refused, "SEED={seed}");
     }
@@ -187,53 +177,6 @@ fn fill(cluster: &TestCluster, node: u16, level: &str, keys: usize) {
         let done = cluster.request(node, &post(&format!("/batch?{level}"), &body));
         assert_eq!(done, "200 Batch Processed", "{}", cluster.seed());
     }
-}
-
-#[test]
-#[ignore = "long run"]
-fn bootstrapping_resumes_after_a_crash_of_either_side() {
-    // Each shard needs more than one page, so that the member dies in the middle of the transfer.
-    const KEYS: usize = 4000;
-    let mut midway = 0;
-    for seed in 0..10 {
-        let cluster = TestCluster::running(seed);
-        fill(&cluster, A, "consistency=all", KEYS);
-        let value = "v".repeat(300);
-        cluster.world.kill(ip_of(C));
-        cluster.wipe(B, 201);
-        cluster.boot(B);
-        cluster.boot_accepting(A, B);
-        for round in 0..3 {
-            let before = cluster.metric(B, "memtable_bytes");
-            for _ in 0..5_000 {
-                if cluster.metric(B, "memtable_bytes") > before {
-                    break;
-                }
-                cluster.world.run_for(Duration::from_millis(1));
-            }
-            midway += u32::from(cluster.metric(A, "dirty_slices") > 0);
-            match round {
-                0 => cluster.world.crash(ip_of(B)),
-                1 => cluster.world.kill(ip_of(B)),
-                // The sender must remember after a restart what remains to be sent.
-                _ => cluster.world.crash(ip_of(A)),
-            }
-            // The transfer resumes as soon as the member is reachable, long before it serves clients.
-            let again = if round == 2 { A } else { B };
-            cluster.launch(again);
-            cluster.request_when_listening(again, &get("/health"));
-        }
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-        cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(cluster.metric(A, "dirty_slices"), 0, "SEED={seed}");
-        cluster.world.kill(ip_of(A));
-        cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        for n in 0..KEYS {
-            let response = cluster.request(B, &get(&format!("/get?key=k{n}")));
-            assert_eq!(response, format!("200 {value}"), "SEED={seed} k{n}");
-        }
-    }
-    assert!(midway > 10, "{midway} deaths came midway");
 }
 
 /// A node learns only from its peers that it has lost its disk. Until it has reached them, it must not serve data.
@@ -257,7 +200,7 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
         // The request waits until the peers respond. They know this node with a different data directory.
         for _ in 0..20 {
             let response = cluster.request(B, &get("/get?key=k"));
-            assert!(response.contains("-accept-member b:1"), "SEED={seed}: {response}");
+            assert!(response.contains("kvstore cluster replace b:1"), "SEED={seed}: {response}");
             cluster.world.run_for(Duration::from_millis(50));
         }
         assert!(announced.get(), "SEED={seed}");
@@ -272,66 +215,33 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
 }
 
 #[test]
-fn dirty_slices_are_stored_before_an_accepted_identity() {
-    let mut missing = 0;
-    for seed in seeds(6) {
-        let cluster = TestCluster::running(seed);
-        let request = put_with("consistency=all", "k", "v");
-        assert_eq!(cluster.request(A, &request), "200 OK", "SEED={seed}");
-        for node in [A, C] {
-            cluster.stop(node);
-        }
-        cluster.wipe(B, 201);
-        // B is not running yet when A accepts it, and A crashes as soon as it has stored B's new identity.
-        cluster.boot_accepting(A, B);
-        cluster.launch(B);
-        while !cluster.file(A, "MEMBERS").contains(&uuid(201)) {
-            cluster.world.run_for(Duration::from_millis(1));
-        }
-        cluster.world.crash(ip_of(A));
-        let response = cluster.request_when_listening(B, &get("/get?key=k"));
-        missing += u32::from(!response.starts_with("200"));
-        cluster.boot(A);
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-        cluster.world.run_for(3 * SETTLE_TIME);
-        cluster.world.kill(ip_of(A));
-        cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        assert_eq!(cluster.request(B, &get("/get?key=k")), "200 v", "SEED={seed}");
-    }
-    assert!(missing > 0, "the crash came too late in every world");
-}
-
-#[test]
-fn two_names_with_one_data_directory_are_refused() {
+fn two_names_with_one_data_directory_form_no_cluster() {
     for seed in seeds(6) {
         let cluster = TestCluster::new(seed);
-        cluster.boot(A);
-        cluster.boot(B);
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
         cluster.wipe(C, 101);
-        cluster.boot(C);
-        cluster.wait_for_health(A, "{\"name\":\"c:1\",\"state\":\"mismatch\"}");
-        assert!(cluster.logged(A, "c:1 and b:1 have one data directory"), "SEED={seed}");
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-        assert!(!cluster.file(A, "MEMBERS").contains("\"c:1\":"), "SEED={seed}");
+        cluster.nodes().for_each(|node| cluster.boot(node));
+        cluster.world.run_for(SETTLE_TIME);
+        cluster.assert_refuses(A, "b:1 and c:1 have one data directory");
+        (B..=C).for_each(|node| cluster.assert_refuses(node, "nothing was done"));
     }
 }
 
 #[test]
-fn a_failed_write_of_the_members_file_is_retried() {
+fn a_failed_write_of_the_first_epoch_is_retried() {
     for seed in seeds(6) {
         let cluster = TestCluster::new(seed);
         cluster.boot(A);
         let disk = cluster.world.disk(ip_of(A));
         disk.set_capacity(0);
         cluster.boot(B);
-        cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
+        cluster.boot(C);
         cluster.world.run_for(SETTLE_TIME);
-        assert!(cluster.logged(A, "MEMBERS cannot be written"), "SEED={seed}");
-        assert!(!cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
+        assert!(cluster.logged(A, "EPOCH cannot be written"), "SEED={seed}");
+        cluster.assert_refuses(A, "nothing was done");
         disk.heal();
         cluster.world.run_for(SETTLE_TIME);
-        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
+        assert_eq!(cluster.stored_epoch(A), cluster.stored_epoch(B), "SEED={seed}");
+        cluster.expect(A, "PUT /kv/k?w=3", "1", "200");
     }
 }
 
@@ -455,7 +365,7 @@ fn locally_unreadable_rows_are_read_from_another_replica() {
 
 /// Returns the HTTP upgrade request with which B opens a link to A.
 fn handshake_request(cluster: &TestCluster) -> String {
-    handshake_request_for(cluster, Purpose::Link { initiator_core: 0 }, 0)
+    handshake_request_for(cluster, Purpose::Link { initiator_core: 0 }, 1)
 }
 
 fn handshake_request_for(cluster: &TestCluster, purpose: Purpose, epoch: u64) -> String {
@@ -465,7 +375,7 @@ fn handshake_request_for(cluster: &TestCluster, purpose: Purpose, epoch: u64) ->
         to: NAMES[0],
         node: cluster.setup(B).uuid.get(),
         core: 0,
-        topology: topology.digest(),
+        topology: cluster.stored_epoch(B).era,
         fields: &topology.fields(),
         nonce: cluster.world.seed(),
         secret: cluster.secret.is_some(),

@@ -41,7 +41,7 @@ fn an_old_member_is_named_holds_up_purging_and_misses_nothing() {
     let cluster = cluster.started();
     cluster.expect(A, "PUT /kv/deleted?w=3", "1", "200");
     cluster.world.run_for(SETTLE_TIME);
-    let members = cluster.file(A, "MEMBERS");
+    let members = cluster.file(A, "EPOCH");
     boot_as(&cluster, C, PROTOCOL_VERSION_MIN - 1);
 
     let warning = format!("a:1 cannot work with the older release of c:1: {ADVICE}");
@@ -54,7 +54,7 @@ fn an_old_member_is_named_holds_up_purging_and_misses_nothing() {
     cluster.world.run_for(3 * SETTLE_TIME);
     let health = cluster.request(A, &get("/health"));
     assert!(health.contains(r#""reason":"older_version""#) && health.contains("held up"), "{health}");
-    assert_eq!(cluster.file(A, "MEMBERS"), members);
+    assert_eq!(cluster.file(A, "EPOCH"), members);
 
     boot_as(&cluster, C, PROTOCOL_VERSION_MIN);
     for node in cluster.nodes() {

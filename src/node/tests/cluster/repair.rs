@@ -67,9 +67,7 @@ fn an_old_hint_resurrects_no_deleted_key() {
         cluster.world.run_for(SETTLE_TIME);
         fill(&cluster, A, "w=2", 1200);
         cluster.world.run_for(SETTLE_TIME);
-        for node in [A, C] {
-            cluster.boot_accepting(node, B);
-        }
+        cluster.replace_in_place(A, B);
         cluster.wait_for_health(B, "\"status\":\"ok\"");
         cluster.world.run_for(3 * SETTLE_TIME);
         assert_eq!(cluster.metric(A, "hint_bytes"), 0, "SEED={seed}");
@@ -118,42 +116,34 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
 }
 
-/// The rows after a corrupt block are still sent, and the receiving replica does not count as complete.
+/// Corrupt hints make A send whole slices. The rows after a corrupt block are still sent.
 #[test]
 #[ignore = "long run"]
 fn handoff_continues_past_a_corrupt_block() {
-    for seed in seeds(4) {
-        let mut cluster = TestCluster::new(seed);
-        cluster.members = 2;
-        cluster.replication_factor = 2;
-        cluster.on_disk = true;
-        cluster.setup(A).shards.set(1);
-        cluster.wipe(A, 100);
-        (A..=B).for_each(|node| cluster.boot(node));
-        (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
-        let value = "v".repeat(300);
-        for at in 0..KEYS {
-            write(&cluster, A, (&format!("key{at:03}"), Some(&value)), 2);
-        }
-        cluster.world.run_for(SETTLE_TIME);
-        cluster.stop(A);
-        damage_table_of(&cluster, A, "key000");
-        cluster.wipe(B, 201);
-        cluster.boot_accepting(A, B);
-        cluster.boot(B);
-        cluster.wait_for_health(A, "\"status\":\"ok\"");
-        cluster.world.run_for(5 * SETTLE_TIME);
-        assert!(cluster.metric(A, "dirty_slices") > 0, "SEED={seed}");
-        assert!(cluster.logged(A, "damaged at byte"), "SEED={seed}");
-        cluster.world.kill(ip_of(A));
-        cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        let got: Vec<String> = (0..KEYS).map(|at| read_local(&cluster, B, &format!("key{at:03}"))).collect();
-        let found = got.iter().filter(|got| got.starts_with("200 ")).count();
-        assert!(found < KEYS, "SEED={seed}: nothing was damaged");
-        assert!(got[KEYS - 1].starts_with("200 "), "SEED={seed}: {found}");
-        let refused = got.iter().filter(|got| got.starts_with("503 ")).count();
-        assert_eq!(found + refused, KEYS, "SEED={seed}: none is \"not found\"");
-    }
+    const KEYS: usize = 60;
+    let mut cluster = TestCluster::new(0);
+    cluster.members = 2;
+    cluster.replication_factor = 2;
+    cluster.setup(A).shards.set(1);
+    cluster.wipe(A, 100);
+    (A..=B).for_each(|node| cluster.boot(node));
+    (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+    cluster.world.widen_sockets();
+    cluster.world.kill(ip_of(B));
+    wait_for_peer_state(&cluster, A, B, "down");
+    let value = "v".repeat(100_000);
+    (0..KEYS).for_each(|at| write(&cluster, A, (&format!("key{at:03}"), Some(&value)), 1));
+    cluster.request(A, &post("/compact", ""));
+    cluster.stop(A);
+    damage_tables(&cluster, A, "/data/hints");
+    damage_table_of(&cluster, A, "key000");
+    (A..=B).for_each(|node| cluster.boot(node));
+    cluster.world.run_for(5 * SETTLE_TIME);
+    let log = cluster.setup(A).log.borrow().join("\n");
+    assert!(log.contains("/data/shards") && log.contains("hints cannot be read"), "{log}");
+    cluster.world.kill(ip_of(A));
+    cluster.wait_for_health(B, "\"status\":\"degraded\"");
+    assert!(read_local(&cluster, B, &format!("key{:03}", KEYS - 1)).starts_with("200 "));
 }
 
 /// If hints are corrupt, their target member is sent all its rows. This holds whether the corruption is detected while

@@ -157,8 +157,8 @@ fn a_removed_clock_file_is_no_rollback_and_a_later_rollback_is_detected() {
 }
 
 #[test]
-fn snapshots_from_different_times_can_be_restored_together() {
-    let cluster = TestCluster::running(0);
+fn snapshots_from_different_times_serve_after_the_reform_that_the_refusal_names() {
+    let mut cluster = TestCluster::running(0);
     fill(&cluster, A, "w=3", KEYS);
     let snapshots = [A, B, C].map(|node| {
         cluster.world.run_for(SETTLE_TIME);
@@ -168,7 +168,10 @@ fn snapshots_from_different_times_can_be_restored_together() {
     for (node, snapshot) in snapshots.iter().rev() {
         cluster.restore(*node, snapshot);
     }
-    (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+    cluster.assert_refuses(A, "start all of them once with -reform");
+    cluster.reforms = true;
+    (A..=C).for_each(|node| cluster.boot(node));
+    cluster.world.run_for(SETTLE_TIME);
     cluster.assert_has_all_keys(A, "r=3");
 }
 

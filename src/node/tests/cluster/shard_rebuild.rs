@@ -183,12 +183,11 @@ fn a_corrupt_block_on_one_member_and_a_new_disk_on_another_are_both_repaired() {
     assert!(disk.flip(&files(&cluster, A, ".sst")[0].0, 100, 1));
     cluster.wipe(B, 201);
     cluster.boot(B);
-    for node in [A, C] {
-        cluster.boot_accepting(node, B);
-    }
+    cluster.boot(A);
+    cluster.replace_in_place(C, B);
     cluster.world.run_for(3 * SETTLE_TIME);
     assert!(cluster.logged(A, "the other replicas have sent what they have"));
-    assert!(cluster.logged(B, "all missing data has arrived"));
+    assert_eq!(cluster.stored_epoch(B).next, None);
     let rows = cluster.request(B, &get("/scan?r=3"));
     assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
 }

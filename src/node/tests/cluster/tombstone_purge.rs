@@ -1,8 +1,6 @@
 //! Tests that tombstones are purged only when every replica has them, and that a data directory which has missed purged
 //! tombstones does not serve.
 
-mod stale_rows;
-
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,17 +8,12 @@ use serde_json::{Value, json};
 
 use super::membership::{ADD_C, Files};
 use super::replication::{read_local, wait_for_peer_state, write};
-use super::watch::boot_standalone;
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::checksummed;
-use crate::base::hash::partitioner::Partitioner;
-use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
 use crate::cluster::purge::Watermarks;
-use crate::cluster::ring::Ring;
-use crate::data_dir::{members_file, purge_file};
+use crate::data_dir::purge_file;
 use crate::node::tests::client::{get, post};
 
 const GRACE: Duration = Duration::from_secs(60);
@@ -216,6 +209,7 @@ fn a_pass_that_skips_unreadable_rows_does_not_count() {
 /// Restarts A and B, so that neither remembers a later state of C, and then starts C on the snapshot.
 fn restore_c(cluster: &TestCluster, snapshot: &Files) {
     (A..=C).for_each(|node| cluster.stop(node));
+    cluster.forget_generations(&[A, B]);
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.restore(C, snapshot);
     cluster.world.run_for(SETTLE_TIME);
@@ -313,7 +307,7 @@ fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     cluster.world.set_skew_ms(ip_of(C), 0);
     cluster.world.run_for(SETTLE_TIME);
     assert!(watermarks(&cluster, A).purged_ms > 0);
-    (A..=C).for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.forget_generations(&[A, B, C]);
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.world.set_skew_ms(ip_of(C), -3_600_000);
     cluster.restore(C, &snapshot);
@@ -342,7 +336,8 @@ fn a_directory_that_is_killed_in_its_first_start_is_as_old_as_that_start() {
     cluster.world.run_for(Duration::from_millis(700));
     assert!(!is_announced.get());
     snapshot.push(("/data/CLOCK".into(), cluster.file(C, "CLOCK").into_bytes()));
-    (A..=C).for_each(|node| cluster.world.kill(ip_of(node)));
+    cluster.world.kill(ip_of(C));
+    cluster.forget_generations(&[A, B]);
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.restore(C, &snapshot);
     cluster.wait_for_health(C, "\"status\":\"ok\"");
@@ -442,113 +437,4 @@ fn deleting_frees_a_full_disk_while_a_member_is_down() {
     cluster.world.run_for(2 * SETTLE_TIME);
     assert_eq!(warning(&cluster, A)["reason"], "member_down");
     (0..stored / 4).for_each(|at| assert_eq!(put(at, "w=2"), "200 OK", "{at} of {stored}"));
-}
-
-/// After a change of `-peers`, A holds rows of slices that it no longer replicates, and no comparison covers them. They
-/// could bring deleted keys back when they arrive, so A's passes must not count until it has sent them.
-#[test]
-#[ignore = "long run"]
-fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() {
-    let mut cluster = TestCluster::new(0);
-    cluster.gc_grace = Some(GRACE);
-    cluster.repair_every = Some(Duration::from_secs(2));
-    cluster.replication_factor = 2;
-    let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
-    let leaves_a = |key: &String| {
-        let slice = Partitioner::UNGROUPED.hash(key.as_bytes()).slice();
-        !ring.is_replica(slice, NodeId(A))
-    };
-    let key = (0..).map(|at| format!("k{at}")).find(leaves_a).expect("endless");
-    cluster.members = 1;
-    cluster.boot(A);
-    write(&cluster, A, (&key, Some("v")), 1);
-    cluster.stop(A);
-    cluster.members = 3;
-    // The new replicas are up and complete their passes, but their disks have no space for the row.
-    for node in [B, C] {
-        cluster.boot(node);
-        let disk = cluster.world.disk(ip_of(node));
-        disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
-    }
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.boot(A);
-    let received_ms = || {
-        cluster.world.run_for(2 * SETTLE_TIME);
-        watermarks(&cluster, A).received_ms
-    };
-    assert_eq!(received_ms(), 0);
-    assert!(cluster.metric(A, "dirty_slices") > 0 && cluster.metric(A, "repair_passes") > 0);
-    for node in [B, C] {
-        cluster.world.disk(ip_of(node)).set_capacity(1 << 30);
-    }
-    cluster.world.run_for(2 * SETTLE_TIME);
-    assert_eq!(cluster.metric(A, "dirty_slices"), 0);
-    assert!(received_ms() > 0);
-}
-
-/// Runs A without a cluster while `work` lasts, and leaves its `MEMBERS` as release 0.17.0 does.
-fn run_alone_like_0_17(cluster: &TestCluster, work: impl FnOnce()) {
-    cluster.world.kill(ip_of(A));
-    let mut members: Value =
-        checksummed::decode(cluster.file(A, "MEMBERS").as_bytes(), members_file::FORMAT).expect("it is intact");
-    members["ran_alone"] = true.into();
-    let disk = cluster.world.disk(ip_of(A));
-    let path = Path::new("/data/MEMBERS");
-    assert!(disk.remove(path));
-    boot_standalone(cluster, 64 << 20);
-    work();
-    cluster.world.kill(ip_of(A));
-    disk.write(path, &checksummed::encode(&members));
-}
-
-#[test]
-fn writes_of_a_start_without_peers_reach_their_replicas_but_never_outlive_a_deletion() {
-    let mut cluster = TestCluster::new(1);
-    cluster.replication_factor = 1;
-    cluster.gc_grace = Some(Duration::from_secs(10));
-    cluster.repair_every = Some(Duration::from_secs(2));
-    let cluster = cluster.started();
-    let write_all = |value| (0..DELETED_KEYS).for_each(|at| write(&cluster, A, (&format!("gone{at}"), value), 1));
-    run_alone_like_0_17(&cluster, || write_all(Some("old")));
-    cluster.boot(A);
-    cluster.world.run_for(Duration::from_secs(5));
-    assert_eq!(keys_found(&cluster, B), DELETED_KEYS);
-    assert!(!cluster.file(A, "MEMBERS").contains("ran_alone"));
-
-    // A keeps its copies, which a second such start must not send again.
-    write_all(None);
-    cluster.world.run_for(SETTLE_TIME);
-    for node in B..=C {
-        cluster.request(node, &post("/compact", ""));
-    }
-    run_alone_like_0_17(&cluster, || ());
-    cluster.boot(A);
-    cluster.world.run_for(Duration::from_secs(5));
-    assert_eq!(keys_found(&cluster, B), 0);
-    assert!(cluster.logged(A, "could bring deleted keys back"));
-}
-
-#[test]
-fn an_increment_during_a_start_without_peers_resets_no_counter() {
-    let mut cluster = TestCluster::new(1);
-    cluster.replication_factor = 1;
-    let mut cluster = cluster.started();
-    let keys: Vec<String> = (0..8).map(|at| format!("k{at}")).collect();
-    keys.iter().for_each(|key| write(&cluster, A, (key, Some("1000")), 1));
-    // Release 0.17.0 has stored such increments with a lineage, as a cluster of one does.
-    let members = cluster.file(A, "MEMBERS");
-    cluster.members = 1;
-    cluster.reforms = true;
-    cluster.boot(A);
-    keys.iter().for_each(|key| drop(cluster.expect(A, &format!("POST /incr?key={key}"), "", "200")));
-    cluster.world.kill(ip_of(A));
-    cluster.world.disk(ip_of(A)).write(Path::new("/data/MEMBERS"), members.as_bytes());
-    (cluster.members, cluster.reforms) = (3, false);
-    run_alone_like_0_17(&cluster, || ());
-    cluster.boot(A);
-    cluster.world.run_for(Duration::from_secs(5));
-    for key in &keys {
-        assert!(["200 1000", "200 1001"].contains(&read_local(&cluster, B, key).as_str()), "{key}");
-    }
-    assert!(cluster.logged(A, "are not sent"));
 }

@@ -111,7 +111,7 @@ fn a_new_disk_gets_the_history_of_the_other_replicas() {
     Written::new(3, 3).assert_refilled_after(|cluster, node| {
         cluster.wipe(node, 200 + u128::from(node));
         cluster.boot(node);
-        (A..=C).filter(|other| *other != node).for_each(|other| cluster.boot_accepting(other, node));
+        cluster.replace_in_place((node + 1) % 3, node);
     });
 }
 

@@ -178,5 +178,5 @@ fn history_moves_at_the_move_rate_even_if_one_core_has_all_of_it() {
     cluster.world.run_for(Duration::from_secs(SECONDS / 2));
     assert!(cluster.metric(A, "moved_bytes") < RATE * (SECONDS / 2 + 2));
     cluster.world.run_for(Duration::from_secs(SECONDS));
-    assert_eq!(cluster.metric(A, "epoch"), 2);
+    assert_eq!(cluster.metric(A, "epoch"), 3);
 }

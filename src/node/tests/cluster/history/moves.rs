@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::cluster::ring::Member;
-use crate::node::tests::client::post;
 
 const D: u16 = 3;
 const KEYS: usize = 30;
@@ -24,7 +23,7 @@ fn overwrite_all(cluster: &TestCluster) -> u64 {
 #[track_caller]
 fn assert_all_old(cluster: &TestCluster, node: u16, at: u64, level: &str) {
     let scan = cluster.request(node, &get(&format!("/scan?prefix=k&at={at}&consistency={level}")));
-    assert_eq!(scan.matches("old").count(), KEYS, "{scan}");
+    assert_eq!(scan.matches("old").count(), KEYS, "{scan} {:#?}", cluster.setup(node).log.borrow());
 }
 
 /// Starts four members, of which D has no history. Returns the rules of D too.
@@ -43,13 +42,6 @@ fn with_one_member_without_history() -> (TestCluster, Latest<PrefixRules>) {
     (cluster, rules_of_d)
 }
 
-fn remove_d(cluster: &TestCluster) {
-    let change = r#"{"remove":["d:1"]}"#;
-    assert!(cluster.request(A, &post("/cluster", change)).contains("must first clean up"));
-    cluster.world.run_for(Duration::from_secs(5));
-    cluster.apply_change(A, change);
-}
-
 #[test]
 #[ignore = "long run"]
 fn removing_a_member_whose_history_has_just_begun_keeps_the_past() {
@@ -57,7 +49,7 @@ fn removing_a_member_whose_history_has_just_begun_keeps_the_past() {
     let at = overwrite_all(&cluster);
     rules_of_d.set(rules(HOUR));
     cluster.world.run_for(Duration::from_secs(2));
-    remove_d(&cluster);
+    cluster.apply_change(A, r#"{"remove":["d:1"]}"#);
     assert_all_old(&cluster, A, at, "all");
 }
 
@@ -74,7 +66,7 @@ fn a_member_without_a_window_passes_on_the_past_of_the_others() {
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.nodes().for_each(|node| cluster.wait_for_health(node, HEALTHY));
     put_all(&cluster, "new");
-    remove_d(&cluster);
+    cluster.apply_change(A, r#"{"remove":["d:1"]}"#);
     cluster.world.kill(ip_of(A));
     cluster.world.run_for(Duration::from_secs(5));
     assert_all_old(&cluster, B, at, "quorum");
@@ -92,7 +84,9 @@ fn a_single_node_keeps_its_history_while_it_grows() {
     let at = overwrite_all(&cluster);
     cluster.stop(A);
     cluster.keep_history(HOUR);
+    cluster.members = 0;
     cluster.nodes().for_each(|node| cluster.boot(node));
+    cluster.wait_for_health(A, HEALTHY);
     assert_all_old(&cluster, A, at, "all");
     cluster.apply_change(A, r#"{"add":["b:1","c:1"]}"#);
     cluster.world.kill(ip_of(A));
@@ -109,8 +103,11 @@ fn with_history() -> TestCluster {
 
 /// Stops all nodes, starts the members of the settings with `-reform`, and gives them time to fetch their past.
 fn reform(cluster: &mut TestCluster) {
-    cluster.reforms = true;
-    restart_members(cluster);
+    // The flag counts again only after a start without it.
+    for reforms in [false, true] {
+        cluster.reforms = reforms;
+        restart_members(cluster);
+    }
 }
 
 fn restart_members(cluster: &TestCluster) {
@@ -125,9 +122,8 @@ fn restart_members(cluster: &TestCluster) {
 fn a_wrong_replication_factor_on_one_member_erases_nothing() {
     let mut cluster = with_history();
     let at = overwrite_all(&cluster);
-    cluster.reforms = true;
-    for replication_factor in [2, 3] {
-        cluster.replication_factor = replication_factor;
+    for (replication_factor, reforms) in [(2, true), (3, false)] {
+        (cluster.replication_factor, cluster.reforms) = (replication_factor, reforms);
         cluster.boot(C);
         cluster.world.run_for(Duration::from_secs(8));
     }
@@ -138,9 +134,8 @@ fn a_wrong_replication_factor_on_one_member_erases_nothing() {
 fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
     let (mut cluster, _) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
-    cluster.reforms = true;
-    for members in [2, 4] {
-        cluster.members = members;
+    for (members, reforms) in [(2, true), (4, false)] {
+        (cluster.members, cluster.reforms) = (members, reforms);
         cluster.boot(B);
         cluster.world.run_for(Duration::from_secs(8));
     }
@@ -209,6 +204,5 @@ fn other_settings_show_no_past_of_which_one_member_has_lost_its_part() {
         }
         reform(&mut cluster);
         cluster.expect_error(A, &format!("/scan?prefix=k&at={at}"), 410, "no_history");
-        assert!(cluster.logged(A, "the settings have changed the replicas of its keys"));
     }
 }

@@ -104,7 +104,7 @@ fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_un
     open_all_links(&cluster);
     let transaction = post("/txn", &json!({"items": [{"key": "a", "value": "1"}, {"key": "b"}]}).to_string());
     // The first rows of these kinds make each shard record a new format.
-    for _ in 0..5 {
+    for _ in 0..15 {
         round_trips(&cluster, &transaction, "200 ");
     }
     // The syncs that delete their records must not delay the next requests.

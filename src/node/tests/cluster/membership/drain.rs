@@ -84,7 +84,7 @@ fn a_removed_member_answers_its_long_polls_and_does_not_wait_for_watches() {
     let _watch = cluster.start_request(C, &get("/watch?prefix=k"));
     cluster.request_change(A, REMOVE_C);
     cluster.world.run_for(DRAIN_TIMEOUT / 2);
-    assert_eq!(cluster.metric(A, "epoch"), 2);
+    assert_eq!(cluster.metric(A, "epoch"), 3);
     let response = cluster.world.run(&cluster.client, poll.read_response(Method::Get));
     assert!(response.starts_with("404"), "{response}");
 }
@@ -105,11 +105,11 @@ fn a_removal_waits_for_slow_scans_but_not_for_ever() {
     }
     // The other members begin to complete the vote, and must wait too.
     cluster.world.run_for(DRAIN_TIMEOUT / 2);
-    assert_eq!(cluster.metric(A, "epoch"), 1);
+    assert_eq!(cluster.metric(A, "epoch"), 2);
     cluster.assert_refuses(C, "is leaving the cluster");
     let rows = cluster.world.run(&cluster.client, slow.read_response(Method::Get));
     assert_eq!(rows.matches("\"k").count(), 32, "{rows:.200}");
     cluster.world.run_for(DRAIN_TIMEOUT);
     assert!(cluster.logged(C, "some requests have not finished"));
-    assert_eq!(cluster.metric(A, "epoch"), 2);
+    assert_eq!(cluster.metric(A, "epoch"), 3);
 }

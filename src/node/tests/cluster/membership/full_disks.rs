@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{A, ADD_C, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
+use super::{A, B, C, D, SETTLE_TIME, TestCluster, ip_of, json, three_members, two_members};
 use crate::base::bugs::Bug;
 use crate::base::limits::RENEWAL_BYTES_MAX;
 use crate::node::tests::client::{get, post, put, put_all};
@@ -101,7 +101,7 @@ fn quorum_reads_work_while_a_full_member_is_replaced() {
         assert!(cluster.request(node, &get("/kv/k?r=1")).starts_with("200 "));
         assert_eq!(cluster.request(node, &get("/kv/k")), "200 middle");
     }
-    assert_eq!(cluster.metric(C, "epoch"), 1, "the change is under way");
+    assert_eq!(cluster.metric(C, "epoch"), 2, "the change is under way");
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn a_member_votes_although_other_programs_have_filled_its_disk() {
 
 #[test]
 #[ignore = "long run"]
-fn slices_that_are_owed_to_a_full_member_hold_up_the_first_change() {
+fn a_single_node_serves_while_it_grows_by_a_node_that_is_full() {
     let mut cluster = TestCluster::new(0);
     cluster.members = 1;
     cluster.replication_factor = 1;
@@ -284,13 +284,11 @@ fn slices_that_are_owed_to_a_full_member_hold_up_the_first_change() {
     cluster.world.run_for(SETTLE_TIME);
     [A, C].into_iter().for_each(|node| cluster.boot(node));
     cluster.world.run_for(SETTLE_TIME);
-    let answer = cluster.request(A, &post("/cluster", ADD_C));
-    assert!(answer.contains("the disk of b:1 is full") && !answer.contains("-lost"), "{answer}");
+    cluster.assert_has_all_keys(A, "r=1");
     cluster.world.disk(ip_of(B)).set_capacity(1 << 30);
     cluster.world.run_for(SETTLE_TIME * 2);
-    assert!(cluster.request(A, &post("/cluster", ADD_C)).starts_with("202 "));
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.assert_has_all_keys(C, "r=1");
+    assert_eq!(cluster.stored_epoch(A).list.names(), ["a:1", "b:1"], "{:#?}", cluster.setup(A).log.borrow());
+    cluster.assert_has_all_keys(B, "r=1");
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn a_new_member_keeps_the_tombstones_that_a_down_member_lacks() {
             cluster.world.run_for(Duration::from_millis(100));
             cluster.expect(D, "POST /compact", "", "200");
         }
-        assert_eq!(cluster.metric(D, "epoch"), 2, "SEED={seed}");
+        assert_eq!(cluster.metric(D, "epoch"), 3, "SEED={seed}");
         assert_eq!(cluster.metric(D, "tombstones"), 1, "SEED={seed}");
     }
 }
@@ -43,7 +43,7 @@ fn a_new_member_knows_n_before_it_serves_and_can_abort_transactions_for_a_backup
         cluster.expect(A, "POST /txn", r#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"}]}"#, "200");
         cluster.request_change(A, REPLACE_B);
         cluster.world.run_for(Duration::from_millis(900));
-        if cluster.metric(D, "epoch") < 2 {
+        if cluster.metric(D, "epoch") < 3 {
             continue;
         }
         cluster.expect(D, "POST /backup/hold?name=b&step=begin", "", "200");

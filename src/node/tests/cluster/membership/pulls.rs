@@ -90,7 +90,7 @@ impl TestCluster {
         while self.metric(C, "pulled_bytes") == 0 {
             self.world.run_for(Duration::from_millis(100));
         }
-        assert_eq!(self.metric(C, "epoch"), 1, "{}", self.seed());
+        assert_eq!(self.metric(C, "epoch"), 2, "{}", self.seed());
     }
 }
 
@@ -140,7 +140,7 @@ fn a_watch_on_a_member_that_is_filled_ends_up_with_its_rows() {
     let mut events = watch.events(Duration::from_secs(1));
     cluster.expect(A, "DELETE /kv/k20?w=2", "", "200");
     model.insert("k20".to_owned(), None);
-    cluster.wait_for_epoch(2);
+    cluster.wait_for_epoch(3);
     (A..=B).for_each(|node| cluster.world.kill(ip_of(node)));
     events.extend(watch.events(SETTLE_TIME));
 
@@ -186,7 +186,7 @@ fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
         let disk = cluster.world.disk(ip_of(C));
         disk.crash_at(disk.ops() + op);
         let mut writes = 0;
-        while cluster.world.is_up(ip_of(C)) && cluster.metric(A, "epoch") < 2 {
+        while cluster.world.is_up(ip_of(C)) && cluster.metric(A, "epoch") < 3 {
             let key = format!("k{:02}", 5 + writes % (ROWS - 5));
             let value = format!("write {writes}");
             let response = cluster.request(A, &put_with("w=2", &key, &value));
@@ -205,7 +205,7 @@ fn a_refill_outlasts_a_crash_of_the_receiver_at_any_step() {
         }
         crashes += 1;
         cluster.boot(C);
-        cluster.wait_for_epoch(2);
+        cluster.wait_for_epoch(3);
         // Hints bring the writes that C has missed.
         cluster.world.run_for(SETTLE_TIME);
         assert!(cluster.has_only_c_agree_with(&model), "op {op}");
@@ -230,7 +230,7 @@ fn a_restarted_receiver_resumes_after_its_last_piece() {
     assert!(cluster.metric(A, "moving_bytes") > 0);
     cluster.world.crash(ip_of(C));
     cluster.boot(C);
-    cluster.wait_for_epoch(2);
+    cluster.wait_for_epoch(3);
     assert!(before + cluster.metric(C, "pulled_bytes") < all + 10_000);
     assert_eq!(cluster.metric(C, "memtable_bytes"), 0, "no row has gone through the log");
     (A..=B).for_each(|node| cluster.world.kill(ip_of(node)));
@@ -246,9 +246,9 @@ fn a_refill_waits_for_a_sender_that_crashes() {
         cluster.run_until_c_has_pulled();
         cluster.world.crash(ip_of(B));
         cluster.world.run_for(SETTLE_TIME);
-        assert!(cluster.metric(C, "epoch") == 1 && cluster.logged(C, "b:1 cannot be reached"), "SEED={seed}");
+        assert!(cluster.metric(C, "epoch") == 2 && cluster.logged(C, "b:1 cannot be reached"), "SEED={seed}");
         cluster.boot(B);
-        cluster.wait_for_epoch(2);
+        cluster.wait_for_epoch(3);
         assert!(cluster.has_only_c_agree_with(&model), "SEED={seed}");
     }
 }
@@ -296,8 +296,8 @@ fn a_page_that_is_out_of_order_is_pulled_again() {
     cluster.world.run_for(SETTLE_TIME);
     bugs::inject(None);
     assert!(cluster.logged(C, "has sent rows out of order"));
-    assert_eq!((cluster.metric(C, "epoch"), cluster.metric(C, "pulled_bytes")), (1, 0));
-    cluster.wait_for_epoch(2);
+    assert_eq!((cluster.metric(C, "epoch"), cluster.metric(C, "pulled_bytes")), (2, 0));
+    cluster.wait_for_epoch(3);
     assert!(cluster.has_only_c_agree_with(&model));
 }
 
@@ -313,7 +313,7 @@ fn a_full_receiver_waits_for_space_and_takes_deletions() {
     cluster.boot(C);
     cluster.request_change(A, r#"{"add":["c:1"],"force":true}"#);
     cluster.world.run_for(SETTLE_TIME);
-    assert!(cluster.metric(C, "pulled_bytes") > 0 && cluster.metric(C, "epoch") == 1);
+    assert!(cluster.metric(C, "pulled_bytes") > 0 && cluster.metric(C, "epoch") == 2);
     assert!(cluster.logged(A, "c:1 refuses rows: Full"), "{:#?}", cluster.setup(A).log.borrow());
     let moved_bytes = || [A, B].map(|sender| cluster.metric(sender, "moved_bytes"));
     let before = moved_bytes();
@@ -321,7 +321,7 @@ fn a_full_receiver_waits_for_space_and_takes_deletions() {
     assert_eq!(moved_bytes(), before, "no page is pulled without room");
     cluster.expect(A, "DELETE /kv/k0?consistency=all", "", "200");
     disk.set_capacity(1 << 30);
-    cluster.wait_for_epoch(2);
+    cluster.wait_for_epoch(3);
     (A..=B).for_each(|node| cluster.world.kill(ip_of(node)));
     cluster.wait_for_health(C, "\"state\":\"down\"");
     assert_eq!(cluster.request(C, &get("/scan?prefix=k&r=1")).matches("\"k").count(), 99);

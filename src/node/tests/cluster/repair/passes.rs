@@ -129,6 +129,7 @@ fn a_member_that_returns_on_a_snapshot_is_sent_an_old_tombstone_again() {
         cluster.world.run_for(PASSES);
         assert_eq!(cluster.metric(A, "rows_repaired"), 1);
         cluster.replace_files(B, &snapshot);
+        cluster.forget_generations(&[A]);
         run_only(&cluster, &[A, B]);
         read_local(&cluster, B, "gone").starts_with("404 ")
     });
@@ -143,7 +144,6 @@ fn a_membership_change_makes_passes_compare_all_rows() {
         miss_writes(&cluster, C, || write_rows(&cluster, "key", 1));
         cluster.repair_every = None;
         run_only(&cluster, &[A, B, C]);
-        // The first change of a cluster waits for a cleanup, which takes an epoch of its own.
         run_until(&cluster, || cluster.request(A, &post("/cluster", r#"{"remove":["c:1"]}"#)).starts_with("202 "));
         run_until(&cluster, || [A, B].iter().all(|node| cluster.metric(*node, "epoch") == 3));
         cluster.repair_every = Some(INTERVAL);

@@ -147,7 +147,7 @@ fn a_node_with_another_separator_is_not_added() {
         let cluster = with_another_separator(2, of_cluster, "/");
         let response = cluster.request(A, &post("/cluster", ADD_C));
         assert!(response.contains("it has the group separator"), "{response}");
-        assert_eq!(cluster.metric(A, "epoch"), 0);
+        assert_eq!(cluster.metric(A, "epoch"), 1);
     }
 }
 

@@ -217,13 +217,10 @@ fn an_expiry_by_a_wrong_clock_is_taken_back_even_without_a_token_after_it() {
 
 #[test]
 fn a_change_of_placement_that_was_undone_sends_the_state() {
-    let mut cluster = with_replication_factor(0, 2);
+    let cluster = with_replication_factor(0, 2);
     let target = cluster.resuming_target(A);
-    cluster.reforms = true;
     for replication_factor in [3, 2] {
-        cluster.replication_factor = replication_factor;
-        cluster.crash_and_boot_all();
-        cluster.world.run_for(SETTLE_TIME);
+        cluster.apply_change(A, &format!(r#"{{"set":{{"n":{replication_factor}}}}}"#));
     }
     assert_eq!(cluster.resumed(A, &target), ["unknown_position"]);
 }

@@ -1,11 +1,11 @@
 //! The client of an operator who makes slips, and what it knows about the keys. Each key is written once, and may be
 //! deleted once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::N;
+use super::{N, node_of};
 use crate::base::hash::partitioner::Partitioner;
 use crate::cluster::ring::{Ring, Topology};
 use crate::node::tests::client::{get, post, put};
@@ -24,7 +24,10 @@ struct Written {
     copies: usize,
 }
 
+#[derive(Clone)]
 pub(super) struct Model {
+    /// The lists that have placed rows since the cluster was last healthy.
+    pub(super) rings: Vec<Topology>,
     rng: fastrand::Rng,
     /// A key is left out once a write of it may have failed, or all its known copies may be gone.
     keys: BTreeMap<String, Written>,
@@ -32,13 +35,7 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new(rng: fastrand::Rng) -> Model {
-        Model { rng, keys: BTreeMap::new() }
-    }
-
-    /// Writes some keys to all their replicas in a healthy cluster.
-    pub(super) fn write_to_all(&mut self, cluster: &TestCluster) -> Result<(), String> {
-        let node = self.rng.u16(cluster.nodes());
-        self.write_through(cluster, node)
+        Model { rings: Vec::new(), rng, keys: BTreeMap::new() }
     }
 
     /// Writes some keys to all their replicas through a node that must serve.
@@ -54,13 +51,17 @@ impl Model {
         Ok(())
     }
 
-    /// Forgets the keys that may have been only on the `emptied` members of `list`.
-    pub(super) fn on_emptied(&mut self, list: &Topology, emptied: &[u16]) {
-        let ring = Ring::new(list);
-        self.keys.retain(|key, written| {
-            let replicas = ring.replicas(Partitioner::UNGROUPED.hash(key.as_bytes()).slice());
-            replicas.iter().filter(|node| emptied.contains(&node.0)).count() < written.copies
-        });
+    /// Forgets the keys that may have been only in the directories of the `lost` nodes.
+    pub(super) fn give_up(&mut self, lost: &BTreeSet<u16>) {
+        self.rings.dedup();
+        for list in &self.rings {
+            let ring = Ring::new(list);
+            self.keys.retain(|key, written| {
+                let replicas = ring.replicas(Partitioner::UNGROUPED.hash(key.as_bytes()).slice());
+                let nodes = replicas.iter().map(|replica| node_of(&list.members()[replica.index()].name));
+                nodes.filter(|node| lost.contains(node)).count() < written.copies
+            });
+        }
     }
 
     /// Reads and writes through a node, which may refuse.
