@@ -28,7 +28,7 @@ var (
 	members     = flag.String("members", "", "host:port of each member, separated by commas")
 	isEtcd      = flag.Bool("etcd", false, "whether the members are etcd's")
 	consistency = flag.String("consistency", "quorum", "the level of kvstore's gets, puts and scans")
-	workName    = flag.String("work", "get", "fill, get, put, scan, txn or cas")
+	workName    = flag.String("work", "get", "fill, get, put, scan, txn, cas or watch")
 	keys        = flag.Int("keys", 20_000, "the number of keys")
 	clients     = flag.Int("clients", 64, "the number of requests in flight")
 	duration    = flag.Duration("duration", time.Second, "the length of the run")
@@ -162,6 +162,7 @@ func report(all []*client, elapsed time.Duration) {
 	check(json.NewEncoder(os.Stdout).Encode(map[string]any{
 		"succeeded": len(latencies),
 		"seconds":   elapsed.Seconds(),
+		"p50_ms":    1000 * latencies[len(latencies)/2].Seconds(),
 		"p99_ms":    1000 * latencies[len(latencies)*99/100].Seconds(),
 	}))
 }
@@ -175,10 +176,14 @@ func main() {
 		log.Fatalf("there must be a client, a key for each, and at least %d keys", scanRows)
 	}
 	next, isKnown := steps[*workName]
-	if !isKnown && *workName != "fill" {
+	if !isKnown && *workName != "fill" && *workName != "watch" {
 		log.Fatalf("there is no work %q", *workName)
 	}
 	all := connect()
+	if *workName == "watch" {
+		measureWatches(all)
+		return
+	}
 	if *workName == "fill" {
 		check(all[0].stores[0].put(popularKey, randomValue()))
 		concurrently(all, (*client).fill)

@@ -31,7 +31,7 @@ ORDER = '{"items":[{"key":"stock","by":1},{"key":"order:{{uuid}}","value":"v"}]}
 # With a new value for each request, the client would be slower than the node.
 LARGE_VALUE = secrets.token_urlsafe(7500)
 ROUND_TRIP_MS = 1
-# A core takes 16,384 connections.
+# This many connections fit a limit of 20,000 open files.
 CONNECTIONS_MAX = 15_000
 VOLUME_MIB = 4096
 CLONE_NEWNET = 0x40000000

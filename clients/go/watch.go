@@ -21,7 +21,7 @@ type WatchOptions struct {
 	Prefix, Key string
 	// After resumes an earlier watch at the Next of one of its events.
 	After string
-	// Failover is how long to wait for a replica that is down, before the whole state is sent from another.
+	// Failover is how long to stay with a node that reaches too few replicas, before another is tried.
 	Failover time.Duration
 }
 
@@ -51,7 +51,7 @@ type Event struct {
 	Next string
 	// Reason says for people why the state is sent, or why the watch was interrupted.
 	Reason string
-	// WaitingFor names a replica that is down.
+	// WaitingFor names a member that is down, while the node reaches too few replicas.
 	WaitingFor string
 }
 

@@ -36,7 +36,7 @@ def follow(kv: Client, prefix: str, db: sqlite3.Connection) -> None:
     db.executescript(SCHEMA)
     (token,) = db.execute("SELECT token FROM position").fetchone()
     is_complete = True
-    for line in kv.watch(prefix, after=token, failover="5m", on_break=db.rollback):
+    for line in kv.watch(prefix, after=token, on_break=db.rollback):
         if line.get("state") == "begin":
             print("fetching all keys:", line.get("reason"), flush=True)
             db.execute("DELETE FROM rows")

@@ -88,8 +88,14 @@ pub(crate) enum Bug {
     ConditionFailsOnMinorityRow,
     /// A node without a cluster evaluates a condition while earlier writes are still on their way into its WAL.
     LogNotDrained,
-    /// Watchers are sent the row that arrived last instead of the key's current row.
-    LateRowShown,
+    /// A watch reads a reported key without demanding the reported version.
+    ReadWithoutReportedVersion,
+    /// A watch reads its state before the replicas have been told to report its keys.
+    StateBeforeConfirmation,
+    /// A token has a position although keys before it have yet to be read.
+    TokenAheadOfRead,
+    /// A watch resumes although only a minority of the replicas knows its position.
+    ResumedFromMinority,
     /// A resumed watch omits the first change after its resume token.
     ResumedLate,
     /// A watch drops the changes of one shard.
@@ -102,12 +108,6 @@ pub(crate) enum Bug {
     PurgeIgnoredByWatch,
     /// A catch-up omits an expired value that a compaction has turned into a tombstone.
     CompactedExpirySkipped,
-    /// A token has the shard's latest position although earlier changes are still in the feed.
-    PositionOvertakesBacklog,
-    /// A token has the position at the end of a catch-up that is still running.
-    PositionOvertakesCatchUp,
-    /// A watch continues from a position of another replica.
-    TokenUsedWithOtherReplica,
     /// An expired row is dropped without leaving a tombstone, so an older value reappears.
     ExpiredWithoutTombstone,
     /// The epoch fence is never raised, so requests that were routed by an older epoch are served indefinitely.

@@ -212,7 +212,7 @@ pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
 /// The size from which preparing a WAL group for the disk is not added to the last of several steps of insertion.
 pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
-pub(crate) const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
+pub(crate) const CONNECTIONS_PER_CORE_MAX: usize = 65_536;
 /// The number of new connections per second for which a core looks for another that has fewer. Beyond it, the kernel's
 /// hash spreads them well enough, and clients that connect for each request must not pay for a move.
 pub(crate) const BALANCED_CONNECTIONS_PER_SECOND: u32 = 64;
@@ -459,8 +459,9 @@ pub(crate) const PREFIX_DELETE_ROUND_KEYS: u64 = 1000;
 /// The last round, and its wait for a place among the core's scans, may add to this time.
 pub(crate) const PREFIX_DELETE_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.
-pub(crate) const WATCHES_PER_CORE_MAX: usize = 1024;
+/// The memory that a `/watch` stream or a long poll counts as, without its connection. When they take half of the
+/// memory for requests, further ones get 503.
+pub(crate) const WATCH_BYTES: usize = 2 << 10;
 /// The watches that a core admits beyond that, for tokens that have fewer than [`RESERVED_WATCHES_PER_TOKEN`] on it.
 pub(crate) const RESERVED_WATCHES_PER_CORE: usize = 256;
 pub(crate) const RESERVED_WATCHES_PER_TOKEN: usize = 32;
@@ -469,16 +470,18 @@ pub(crate) const RESERVED_WATCHES_PER_TOKEN: usize = 32;
 pub(crate) const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);
 /// The shortest `heartbeat` for which a watch stream may ask. A shorter one gets 400.
 pub(crate) const WATCH_HEARTBEAT_MIN: Duration = Duration::from_secs(1);
-/// The number of changes in its shards after which a watch stream sends its resume token early, so that the token's
-/// positions are still in the change feeds when the client resumes.
-pub(crate) const WATCH_HEARTBEAT_CHANGES: u64 = 1024;
-/// The maximum number of expiry times that one watch stream tracks for shards that do not report expiries. Beyond it,
-/// the stream sends the current state again when an untracked expiry has passed.
-pub(crate) const WATCH_EXPIRIES_MAX: usize = 65_536;
-/// The minimum delay before a watch stream that has exceeded `WATCH_EXPIRIES_MAX` sends the current state again.
-pub(crate) const WATCH_RESYNC_PAUSE: Duration = Duration::from_secs(60);
-/// The maximum length of a resume token with durable positions. A longer one is replaced by one without them.
-pub(crate) const WATCH_TOKEN_BYTES_MAX: usize = 4000;
+/// The time from a change until its stream sends a resume token. A client may commit rows only with a token.
+pub(crate) const WATCH_TOKEN_DELAY: Duration = Duration::from_millis(500);
+/// The memory of the rows that wait for the client of one stream. Beyond it, the stream catches up later.
+pub(crate) const WATCH_QUEUE_BYTES_MAX: usize = 512 << 10;
+/// The time after which a watch ends if its requests keep failing, although enough replicas are up.
+pub(crate) const WATCH_PATIENCE: Duration = Duration::from_secs(10);
+/// The maximum length of a resume token, which fits the request lines that proxies usually allow.
+pub(crate) const WATCH_TOKEN_BYTES_MAX: usize = 7000;
+/// The maximum number of ranges that one request of a follower adds, and also of those that it removes.
+pub(crate) const FOLLOWER_UPDATE_RANGES_MAX: usize = 1024;
+/// The time without a request after which a shard forgets a follower.
+pub(crate) const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum `failover` of a watch stream. A longer one gets 400.
 pub(crate) const WATCH_FAILOVER_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The maximum `wait` of a long poll. A longer one gets 400.
@@ -582,6 +585,8 @@ const _: () = assert!(3 * KEY_BYTES_MAX + 64 + WATCH_TOKEN_BYTES_MAX <= TARGET_B
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
 // The sizes of all prefixes fit a member's status. Each takes two numbers and a boolean.
 const _: () = assert!(SIZE_LIMITS_MAX * 56 <= MEMBER_STATUS_BYTES_MAX);
+// An update of a follower fits a frame.
+const _: () = assert!(2 * FOLLOWER_UPDATE_RANGES_MAX * (KEY_BYTES_MAX + 16) < FRAME_BODY_BYTES_MAX);
 // A row of the maximum length fits a frame.
 const _: () = assert!(STORED_VALUE_BYTES_MAX <= ROW_VALUE_BYTES_MAX);
 const _: () = assert!(ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);

@@ -40,7 +40,7 @@ static REPLICAS_IN_MASK: [u8; 256] = {
 
 /// The acknowledgements that a request requires: `count` out of `of` replicas. Recording N lets the requirement keep
 /// its meaning if the request meets a different replication factor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RequiredAcks {
     pub count: u16,
     pub of: u16,
@@ -75,7 +75,7 @@ impl RequiredAcks {
 }
 
 /// The replicas that a client's request waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Required {
     /// A number of the key's replicas, in whichever zones they are.
     Global(RequiredAcks),
@@ -101,6 +101,11 @@ impl Required {
     #[inline]
     pub(crate) fn is_majority(self) -> bool {
         matches!(self, Required::Global(acks) if acks.is_majority())
+    }
+
+    /// True if any two requests through one node that need these replicas have one of them in common.
+    pub(crate) fn overlaps(self) -> bool {
+        self.is_majority() || self == Required::LocalQuorum
     }
 }
 

@@ -216,7 +216,8 @@ pub(crate) async fn run_core(
     let mut coordinator = Coordinator::new(&core, config.controls_overload);
     coordinator.keep_history(&core, config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
     let admin = Admin::new(rt.now(), config.settings.clone());
-    let mut router = Router { core, coordinator, admin, watches: Watches::new(), repair, reconfig: Reconfig::new() };
+    let watches = Watches::new(&core);
+    let mut router = Router { core, coordinator, admin, watches, repair, reconfig: Reconfig::new() };
     let served = serve(&rt, &mut router, config, announce).await;
     if served.is_err() {
         rt.stop().raise();

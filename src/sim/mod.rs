@@ -109,6 +109,9 @@ pub(crate) fn run_seed(seed: u64) -> Result<report::Report, Violation> {
         report.watches_resumed += mirrored.watches_resumed;
         report.watch_states += mirrored.watch_states;
     }
+    if scenarios::caches::is_selected(seed) {
+        scenarios::caches::run(&plan)?;
+    }
     Ok(report)
 }
 

@@ -59,7 +59,7 @@ enum Limit {
     /// Memtables are flushed after about a second, so that reads reach the tables and their rows are cached.
     MemtableAge,
     ChangeFeed,
-    /// Each reply of a feed is followed by a token.
+    /// A token follows each row of a watch at the next tick.
     WatchTokens,
     /// Only large data fills even the small index.
     ExpiryIndex,
@@ -291,7 +291,7 @@ impl Limit {
                 tunables.cold_after = Duration::from_secs(1);
                 tunables.stale_memtable_interval = Duration::ZERO;
             }
-            Limit::WatchTokens => tunables.changes_per_watch_token = 1,
+            Limit::WatchTokens => tunables.watch_token_delay = Duration::ZERO,
             Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
             Limit::ExpiryIndex => tunables.expiry_index_bytes_per_core_max = 8 << 10,
             Limit::Pieces => tunables.piece_bytes_max = config.store.memtable_bytes.min(1 << 10) / 8,

@@ -129,7 +129,7 @@ pub(super) fn audit(
     until_idle(cluster, recorder, |_| {})
 }
 
-fn parsed(lines: &[u8]) -> impl Iterator<Item = Value> {
+pub(super) fn parsed(lines: &[u8]) -> impl Iterator<Item = Value> {
     serde_json::Deserializer::from_slice(lines).into_iter().map(|line| line.expect("a node sends JSON"))
 }
 
@@ -190,9 +190,8 @@ impl Watcher {
         if let Some(key) = line["key"].as_str()
             && let Some(before) = self.mirror.lines.insert(key.to_owned(), Rc::clone(line))
             && line["version"].as_str().is_some_and(|version| Some(version) < before["version"].as_str())
-            // A conditional write that no majority has accepted may be undone. Only the keys of the compare-and-set,
-            // history, counter and transaction clients get such writes.
-            && !key.starts_with(['c', 'h', 'n', 't'])
+            // Reads of fewer replicas may go back in time.
+            && 2 * self.plan.read_quorum > self.plan.replication_factor
         {
             self.recorder.report_violation(format!("the watcher is told {line} after {before}"));
         }

@@ -58,6 +58,8 @@ pub(crate) const PROTOCOL_VERSION_MARKED_PROMISES: u16 = 15;
 pub(crate) const PROTOCOL_VERSION_HELD_CAS: u16 = 15;
 /// The first protocol version with fast rounds and fast transactions.
 pub(crate) const PROTOCOL_VERSION_FAST_ROUNDS: u16 = 15;
+/// The first protocol version in which a change feed has followers, and can leave out the values.
+pub(crate) const PROTOCOL_VERSION_FOLLOWERS: u16 = 15;
 /// The oldest protocol version that a node accepts, which is that of the previous release.
 pub(crate) const PROTOCOL_VERSION_MIN: u16 = 14;
 /// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].

@@ -53,11 +53,13 @@ fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
     cluster.kill(0);
     cluster.put(2, "p/a", "2");
     ours.wait_for_output("\"value\":\"2\"", 1);
-    ours.wait_for_output("{\"state\":\"end\"", 1);
     cluster.stop(1);
     ours.wait_for_output("warning: the stream has ended: the node is stopping", 1);
     cluster.start_node(0);
-    ours.wait_for_output("\"value\":\"2\"", 2);
+    cluster.start_node(1);
+    cluster.wait_until_healthy();
+    cluster.put(2, "p/a", "3");
+    ours.wait_for_output("\"value\":\"3\"", 1);
     match curl {
         Some(curl) => curl.wait_for_output("\n\ndata: {\"key\":\"p/a\",\"value\":\"2\"", 1),
         None => eprintln!("skipped: curl is not installed"),
@@ -65,15 +67,14 @@ fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
 }
 
 #[test]
-fn with_failover_a_rolling_restart_costs_the_command_no_state() {
+fn a_rolling_restart_costs_the_command_no_state() {
     let mut cluster = ThreeNodes::start(&[]);
     let dir = scratch();
-    let arguments = ["watch", "-failover", "5m", "-url", &peer_list(&cluster.ports)];
+    let arguments = ["watch", "-url", &peer_list(&cluster.ports)];
     let ours = BackgroundProcess::start(command(dir.path()).args(arguments), dir.path().join("ours")).unwrap();
     ours.wait_for_output("{\"state\":\"end\"", 1);
     for node in 0..3 {
         cluster.stop(node);
-        ours.wait_for_output(&format!(":{}\",\"next\"", cluster.port(0)), 1);
         cluster.put((node + 1) % 3, &format!("key{node}"), "1");
         cluster.start_node(node);
         cluster.wait_until_healthy();

@@ -68,6 +68,7 @@ export interface ScanOptions extends CallOptions {
 
 export interface WatchOptions extends CallOptions {
   after?: string | undefined;
+  /** How long to stay with a node that reaches too few replicas, before another is tried. */
   failover?: Duration;
   /** Is called with the reason before the watch goes back to its last token. */
   onBreak?: (reason: Unavailable) => void | Promise<void>;

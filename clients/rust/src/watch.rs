@@ -73,7 +73,7 @@ impl Watch {
         self
     }
 
-    /// Waits this long for a replica that is down, instead of getting all values again from another.
+    /// Stays this long with a node that reaches too few replicas, before it tries another.
     pub fn failover(mut self, wait: Duration) -> Self {
         self.request.set("failover", encode_duration(wait));
         self

@@ -28,7 +28,7 @@ pub(crate) enum StateReason {
     Start = 0,
     /// The token is invalid, or belongs to other keys.
     BadToken = 1,
-    /// The stream reads other replicas than before.
+    /// The token has positions at too few of the replicas that can be reached.
     OtherReplica = 2,
     /// The feed does not reach back to the token, and the token has no durable position.
     NoPosition = 3,
@@ -37,8 +37,6 @@ pub(crate) enum StateReason {
     /// The shard has purged a tombstone that the client may not have seen.
     Purged = 5,
     ClockSetBack = 6,
-    /// The stream has had no memory to track an expiry.
-    UntrackedExpiry = 7,
 }
 
 /// The part of a request that concerns durable positions.
@@ -60,6 +58,7 @@ pub(crate) struct DurableResponse {
     pub next: Option<DurablePosition>,
     /// The key after which a catch-up continues, or `None` at its end.
     pub catch_up_after: Option<Box<[u8]>>,
+    /// Only members of the previous release use this.
     pub refuses_writes: bool,
 }
 
@@ -110,7 +109,6 @@ impl StateReason {
             StateReason::UnknownPosition => "unknown_position",
             StateReason::Purged => "purged",
             StateReason::ClockSetBack => "clock_set_back",
-            StateReason::UntrackedExpiry => "untracked_expiry",
         }
     }
 }

@@ -6,7 +6,7 @@ use super::{
     CONNECTIONS_PER_CORE_MAX, FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN,
     MEMTABLE_BYTES_LARGE, MESH_IN_FLIGHT_MAX, PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX,
     ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM, TRANSACTION_KEYS_IN_FLIGHT_MAX,
-    WATCH_HEARTBEAT_CHANGES,
+    WATCH_TOKEN_DELAY,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -70,8 +70,7 @@ pub(crate) struct Tunables {
     /// The memory in which a core of a joining member merges the pages of its senders.
     pub pull_bytes_per_core_max: usize,
     pub feed_bytes_per_core_max: usize,
-    /// A watch stream gets a token after this many writes.
-    pub changes_per_watch_token: u64,
+    pub watch_token_delay: Duration,
     pub hint_bytes_per_member_max: u64,
     pub promises_open_max: usize,
     pub mesh_in_flight_max: usize,
@@ -113,7 +112,7 @@ impl Default for Tunables {
             piece_bytes_max: 512 << 20,
             pull_bytes_per_core_max: 64 << 20,
             feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
-            changes_per_watch_token: WATCH_HEARTBEAT_CHANGES,
+            watch_token_delay: WATCH_TOKEN_DELAY,
             hint_bytes_per_member_max: HINT_BYTES_PER_MEMBER_MAX,
             promises_open_max: PROMISES_OPEN_MAX,
             mesh_in_flight_max: MESH_IN_FLIGHT_MAX,

@@ -30,7 +30,7 @@ pub(in crate::cli) struct Watch {
     /// resume from the last "next" token that an earlier run printed
     #[arg(long, value_name = "token", group = SINGLE_VALUED, value_parser = bytes())]
     after: Option<Bytes>,
-    /// how long to wait for a replica that is down, before starting over with another
+    /// how long to stay with a node that reaches too few replicas, before trying another
     #[arg(long, value_name = "duration", value_parser = failover)]
     failover: Option<Duration>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ impl Command for Watch {
     fn run(self) -> Result<ExitCode, StartError> {
         let Connection { r, w, consistency, .. } = &self.connection;
         if r.is_some() || w.is_some() || consistency.is_some() {
-            let error = "watch follows one replica of each key: it takes neither -r nor -w, and no -consistency";
+            let error = "watch reads at the node's default level: it takes neither -r nor -w, and no -consistency";
             return Err(usage_error(error));
         }
         let mut nodes = self.connection.client()?;

@@ -235,13 +235,6 @@ impl Latencies {
         }
     }
 
-    /// True if a watch should leave this member for a nearer one. That costs a whole state, which a delay that is too
-    /// small to be reported to the operator is not worth.
-    pub(crate) fn is_worth_leaving(&self, node: NodeId) -> bool {
-        let peer = &self.peers[node.index()];
-        peer.is_in_other_zone || self.pace(node) != Pace::Usual && peer.slow_latency() >= Some(REPORTED_SLOW_MIN)
-    }
-
     pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
         self.peers[node.index()].is_in_other_zone
     }

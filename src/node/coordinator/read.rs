@@ -348,16 +348,19 @@ impl Coordinator {
         self.start_read(core, client, key, hash, read_request);
     }
 
-    /// Reads a key of any core as a GET in a cluster does. The entry is delivered as a reply.
-    pub(crate) fn read_from_replicas(&mut self, core: &mut Core, reply_to: ReplyTo, key: Box<[u8]>, needed: Required) {
+    /// Reads a key of any core as a GET does. The entry is delivered as a reply.
+    pub(crate) fn read_key(&mut self, core: &mut Core, reply_to: ReplyTo, key: Box<[u8]>, options: ReadOptions) {
+        let ReadOptions { needed, after, .. } = options;
+        if core.cluster.is_none() {
+            return self.start_cas(core, reply_to, CasRequest::read(key, 1));
+        }
         let hash = core.shards.partitioner().hash(&key);
         let shard = hash.shard(core.shards.owners.shards());
         if core.shards.owns(shard) {
-            let request = ReadRequest::of_client(ReadOptions::any_version(needed));
-            return self.start_read(core, reply_to, &key, hash, request);
+            return self.start_read(core, reply_to, &key, hash, ReadRequest::of_client(options));
         }
         match core.shards.remote_owner(shard) {
-            Ok(owner) => core.shards.send_request(owner, reply_to, CoreRequest::Read(key, needed)),
+            Ok(owner) => core.shards.send_request(owner, reply_to, CoreRequest::Read { key, needed, after }),
             Err(failure) => self.reply(core, reply_to, Reply::Got(Err(failure))),
         }
     }

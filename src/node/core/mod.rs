@@ -4,7 +4,7 @@
 //! `Core`, and nothing else. What it needs from another part, it leaves in the [`Outbox`].
 //!
 //! - `replicas` describes the replicas of keys, and `admission` says how many of them a request needs.
-//! - `sources` chooses the shards and replicas from which scans and watches read.
+//! - `sources` chooses the shards and replicas from which scans read.
 //! - `trusted_time` tells the shards the time by which they may drop data.
 
 pub(super) mod admission;

@@ -1,4 +1,4 @@
-//! The sources from which scans and watches read pages of rows. A source is one shard of one node.
+//! The sources from which scans read pages of rows. A source is one shard of one node.
 
 pub(crate) mod planner;
 
@@ -27,7 +27,7 @@ pub(crate) struct ScanSource {
 }
 
 /// Returns the shards to read, out of `shards`. If `only` places all wanted keys, that is a single one.
-fn shards_to_read(shards: u16, only: Option<PlacementHash>) -> Range<u16> {
+pub(crate) fn shards_to_read(shards: u16, only: Option<PlacementHash>) -> Range<u16> {
     only.map(|hash| hash.shard(shards)).map_or(0..shards, |shard| shard..shard + 1)
 }
 

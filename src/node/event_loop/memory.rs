@@ -87,6 +87,7 @@ impl EventLoop<'_> {
     fn overhead_bytes(&self) -> u64 {
         let shards = &self.router.core.shards;
         let mut bytes = self.clients.conns.len() as u64 * CONNECTION_BYTES;
+        bytes += self.router.watches.memory_bytes() as u64;
         bytes += shards.open().map(|(_, store)| store.queued_bytes()).sum::<u64>();
         if let Some(cluster) = &self.router.core.cluster {
             bytes += peer_request_bytes(cluster).saturating_sub(shards.memory.peer_requests.get()) as u64;

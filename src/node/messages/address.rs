@@ -104,7 +104,7 @@ pub(crate) enum AdminTicket {
     Top(u64),
 }
 
-/// The request of a watch for a page or for changes.
+/// A request of the watches, for changes or for the row of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WatchTicket(pub u64);
 

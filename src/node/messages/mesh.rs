@@ -126,8 +126,8 @@ pub(crate) enum CoreRequest {
     Cas(Box<CasRequest>),
     /// Read a key from a majority, and pass the request to its proposer only if that is necessary.
     DirectRead(Box<CasRequest>),
-    /// Read a key from this many replicas, as for a GET.
-    Read(Box<[u8]>, Required),
+    /// Read a key from this many replicas, as for a GET. An older version than `after` does not count.
+    Read { key: Box<[u8]>, needed: Required, after: Version },
     /// Queue a transaction for the popular keys with these fingerprints, so that it commits together with others.
     Transaction(Box<TransactionRequest>, Box<[u64]>),
     /// Run a step of a fast transaction for this key.

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use super::admin::Admin;
 use super::coordinator::Coordinator;
+use super::coordinator::read::ReadOptions;
 use super::coordinator::write::WriteRequest;
 use super::core::Core;
 use super::core::outbox::Handover;
@@ -44,7 +45,9 @@ impl Router {
             }
             CoreRequest::Cas(cas) => coordinator.start_cas(core, reply_to, *cas),
             CoreRequest::DirectRead(read) => coordinator.read_directly(core, reply_to, *read),
-            CoreRequest::Read(key, needed) => coordinator.read_from_replicas(core, reply_to, key, needed),
+            CoreRequest::Read { key, needed, after } => {
+                coordinator.read_key(core, reply_to, key, ReadOptions { after, ..ReadOptions::any_version(needed) });
+            }
             CoreRequest::Transaction(request, popular) => {
                 coordinator.queue_transaction(core, reply_to, *request, popular.into());
             }
@@ -264,7 +267,7 @@ impl Router {
         let times = [
             self.coordinator.wake_at(&mut self.core),
             self.admin.wake_at(),
-            self.watches.tick_at,
+            self.watches.wake_at(&self.core),
             Some(self.core.trusted_time.wake_at()),
             self.core.shards.subscribers_due_at(),
             self.core.peers().map(|peers| peers.wake_at()),

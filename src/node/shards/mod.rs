@@ -6,8 +6,8 @@
 //! [`Shards::on_reply`] (another core) or [`Shards::next_task_reply`] (a task).
 //!
 //! At most `MESH_IN_FLIGHT_MAX` requests to one core may be unanswered; beyond that, clients get `503`. Scan pages and
-//! change feed requests are exempt, because each scan or watch has only one for each shard, and the number of scans and
-//! watches is limited.
+//! change feed requests are exempt, because a scan, a follower or a catch-up has only one for each shard, and their
+//! numbers are limited.
 //!
 //! Other replicas are the job of `node::coordinator`, and hints that of `node::repair`.
 

@@ -1,4 +1,4 @@
-//! Serves long-poll requests for a shard's change feed, and holds them while there are no changes.
+//! Serves the requests for a shard's change feed, and holds them while there are no changes.
 //!
 //! Every `FEED_WAIT`, all waiting requests get an empty reply. This advances their positions and removes the requests
 //! of subscribers that have gone, so no request ever needs to be cancelled.
@@ -7,14 +7,13 @@
 //! index.
 
 use std::cell::{Cell, RefMut};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::Shards;
 use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
-use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX};
 use crate::base::slices::SLICES_BYTES;
 use crate::base::time::Instant;
@@ -58,10 +57,8 @@ pub(super) struct Subscribers {
 /// The requests that wait for changes of one shard.
 #[derive(Default)]
 struct ShardQueue {
-    by_prefix: Map<Box<[u8]>, Vec<Subscriber>>,
-    /// The lengths of the watched prefixes, not counting exact keys. A write costs one lookup for each length, however
-    /// many requests wait.
-    lengths: BTreeSet<usize>,
+    /// By the id of their follower. Only members of the previous release have several under one id.
+    waiting: Map<u64, Vec<Subscriber>>,
     /// No waiting request needs a change before this position.
     seen: FeedPosition,
     /// The time of the latest request.
@@ -75,31 +72,28 @@ fn bytes_of(request: &FeedRequest) -> usize {
 
 impl ShardQueue {
     fn add(&mut self, subscriber: Subscriber) {
-        let request = &subscriber.request;
-        if self.by_prefix.is_empty() {
-            self.seen = request.from;
+        if self.waiting.is_empty() {
+            self.seen = subscriber.request.from;
         }
-        if !request.keys.exact {
-            self.lengths.insert(request.keys.prefix.len());
-        }
-        self.by_prefix.entry(request.keys.prefix.clone()).or_default().push(subscriber);
+        self.waiting.entry(subscriber.request.follower_id()).or_default().push(subscriber);
     }
 
-    /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
-    fn take(&mut self, partitioner: Partitioner, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
+    /// Removes and returns the requests that may have a matching change, or all requests if `all` is set.
+    fn take(&mut self, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
         let mut taken = Vec::new();
         let from = self.seen;
-        match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
-            Some(keys) => {
+        match feed.and_then(|feed| Some((feed, feed.since(from)?))).filter(|_| !all) {
+            Some((feed, keys)) => {
                 for (number, key) in keys {
                     self.seen.number = number + 1;
-                    self.take_for(partitioner, number, key, &mut taken);
+                    feed.visit_followers(key, |id| {
+                        if self.waiting.get(&id).is_some_and(|some| some[0].request.from.number <= number) {
+                            taken.extend(self.waiting.remove(&id).unwrap_or_default());
+                        }
+                    });
                 }
             }
-            None => {
-                self.lengths.clear();
-                taken.extend(std::mem::take(&mut self.by_prefix).into_values().flatten());
-            }
+            None => taken.extend(std::mem::take(&mut self.waiting).into_values().flatten()),
         }
         for Subscriber { request, .. } in &mut taken {
             let position = &mut request.from;
@@ -109,28 +103,29 @@ impl ShardQueue {
         }
         taken
     }
-
-    fn take_for(&mut self, partitioner: Partitioner, number: u64, key: &[u8], taken: &mut Vec<Subscriber>) {
-        for length in self.lengths.range(..key.len()).chain([&key.len()]) {
-            if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
-                taken.extend(some.extract_if(.., |subscriber| {
-                    subscriber.request.from.number <= number && subscriber.request.selects(partitioner, key)
-                }));
-            }
-        }
-    }
 }
 
 impl Shards {
     /// Requests the changes of a shard from the core that owns it.
-    pub(crate) fn read_changes(&mut self, request: Box<FeedRequest>, reply_to: ReplyTo) {
+    pub(crate) fn read_changes(&mut self, mut request: Box<FeedRequest>, reply_to: ReplyTo) {
         let shard = request.shard;
         if !self.owns(shard) {
             let core = self.owners.core_of(shard);
             return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Changes(request)));
         }
         let now = self.rt.now();
-        self.subscribers.queues.entry(shard).or_default().last_request_at = now;
+        let queue = self.subscribers.queues.entry(shard).or_default();
+        queue.last_request_at = now;
+        let seen = queue.seen;
+        let replaced = request.follower.as_ref().and_then(|update| queue.waiting.remove(&update.id));
+        for replaced in replaced.unwrap_or_default() {
+            // None of the keys that it has waited through was wanted then, so a new range is spared them too.
+            if request.from.feed == seen.feed && replaced.request.from.feed == seen.feed {
+                request.from.number = request.from.number.max(seen.number).max(replaced.request.from.number);
+            }
+            self.subscribers.bytes -= bytes_of(&replaced.request);
+            self.reply_soon(replaced.reply_to, Reply::Changes(Err(Failure::Busy)));
+        }
         self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
         let may_wait = request.waits;
         self.serve_subscriber(Subscriber { reply_to, request }, may_wait);
@@ -144,14 +139,13 @@ impl Shards {
         let Some(store) = store.map(Rc::clone) else {
             return self.reply_soon(reply_to, Reply::Changes(Err(self.not_open_failure(request.shard))));
         };
-        let mut feed = self.feed_of(&store);
-        let clock_ms = request.subscribes.then(|| feed.subscribe(request, now)).flatten();
-        drop(feed);
+        let adds_ranges = request.follower.as_ref().is_some_and(|update| !update.added.is_empty());
+        let clock_ms = Some(self.feed_of(&store).subscribe(request, now)).filter(|_| request.subscribes);
         if clock_ms.is_some() && request.durable.is_some() {
             store.feed.mark_if_due(&store);
         }
         let page = self.feed_of(&store).page(self.partitioner(), request);
-        if clock_ms.is_some() && page.response.lost {
+        if adds_ranges || page.response.lost {
             // The subscription may be new, and need a scan.
             let soon = now + EXPIRY_POLL_MIN;
             let at = self.subscribers.expiries_at.get_or_insert(soon);
@@ -175,7 +169,7 @@ impl Shards {
         });
     }
 
-    /// The feed of a shard. Its ring buffer and its expiry index each get an eighth of the memory budget for requests.
+    /// The feed of a shard. Its ring buffer and its ranges each get an eighth of the memory budget for requests.
     fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
         let per_core = self.rt.memory_pool().size() as usize / 8 / self.owners.cores();
         let memory = FeedMemory {
@@ -209,9 +203,9 @@ impl Shards {
             if let Some(store) = store.filter(|_| all) {
                 self.feed_of(store).drop_idle_subscriptions(now);
             }
-            if !queue.by_prefix.is_empty() {
+            if !queue.waiting.is_empty() {
                 let feed = store.map(|store| self.feed_of(store));
-                taken.append(&mut queue.take(self.partitioner(), feed.as_deref(), all));
+                taken.append(&mut queue.take(feed.as_deref(), all));
             } else if now.since(queue.last_request_at) >= FEED_LINGER {
                 store.into_iter().for_each(|store| store.feed.end());
                 return false;

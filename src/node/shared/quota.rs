@@ -38,6 +38,11 @@ impl Quota {
             && (self.held.of(tenant) as usize) < limits.per_tenant
     }
 
+    /// Returns the number of places that all tenants hold.
+    pub(crate) fn taken(&self) -> usize {
+        self.total
+    }
+
     pub(crate) fn acquire(&mut self, tenant: Tenant) {
         self.total += 1;
         self.held.increment(tenant);

@@ -367,7 +367,6 @@ impl World {
     }
 
     /// Ends the random stalls of the network and the disks, so that latencies can be compared.
-    #[cfg(test)]
     pub(crate) fn end_stalls(&self) {
         self.shared.exec.has_stalls.set(false);
     }

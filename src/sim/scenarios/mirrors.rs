@@ -21,7 +21,7 @@ use crate::sim::{CONNECT_WAIT, Violation, advance, check_run, run_faults, until_
 const NODES: u16 = 3;
 const WORK_DURATION: Duration = Duration::from_secs(40);
 const TTL_SECONDS_MAX: u64 = 15;
-/// A few values fill the reply to a waiting request, so that a backlog takes several replies.
+/// A few values fill a memtable, so that catch-ups read tables.
 const VALUE_BYTES: usize = 700;
 /// The number of earlier mirrors that resume at the end.
 const MIRRORS: usize = 24;
@@ -108,35 +108,4 @@ async fn write(rt: Rt, plan: Rc<Plan>, recorder: Rc<Recorder>) {
     }
     connection.close();
     recorder.busy.set(0);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::bugs::{self, Bug};
-    use crate::sim::plan::NODES_MAX;
-
-    #[test]
-    #[ignore = "long run"]
-    fn each_bug_of_resuming_is_caught() {
-        for bug in [
-            Bug::LateArrivalIgnored,
-            Bug::LateArrivalLostInCrash,
-            Bug::PurgeIgnoredByWatch,
-            Bug::CompactedExpirySkipped,
-            Bug::PositionOvertakesCatchUp,
-            Bug::TokenUsedWithOtherReplica,
-            Bug::PositionOvertakesBacklog,
-        ] {
-            let mut plans = (0..).filter(|seed| is_selected(*seed)).take(100).map(|seed| Plan::draw(seed, NODES_MAX));
-            bugs::inject(Some(bug));
-            let caught = plans.find(|plan| run(plan).is_err_and(|violation| violation.0.contains("and a scan")));
-            bugs::inject(None);
-            let plan = caught.unwrap_or_else(|| panic!("no mirror shows {bug:?}"));
-            eprintln!("{bug:?} is caught by seed {}", plan.seed);
-            if let Err(violation) = run(&plan) {
-                panic!("also without {bug:?}: {}", violation.0);
-            }
-        }
-    }
 }

@@ -1,7 +1,8 @@
 //! Simulator scenarios beyond the main run: a backup and its restore, exhausted memory and disks, a rolling
-//! restart, large data, mirrors, retried and invalid requests, and many cores or members.
+//! restart, large data, mirrors, caches, retried and invalid requests, and many cores or members.
 
 pub(super) mod backup;
+pub(super) mod caches;
 pub(super) mod exhaustion;
 pub(super) mod full_cluster;
 pub(super) mod large_data;

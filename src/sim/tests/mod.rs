@@ -74,7 +74,7 @@ const CAS_BUGS: [Bug; 8] = [
 ];
 
 /// The bugs that only watchers can observe.
-const WATCH_BUGS: [Bug; 3] = [Bug::LateRowShown, Bug::ResumedLate, Bug::ShardUnwatched];
+const WATCH_BUGS: [Bug; 2] = [Bug::ResumedLate, Bug::ShardUnwatched];
 
 /// A report that others can be added to.
 trait Summable: Default + Debug {

@@ -6,6 +6,9 @@
 //! When its memory is used up, the index evicts the latest expiries. Each range remembers the earliest expiry that it
 //! has lost, its *horizon*, and is scanned again shortly before the clock reaches it.
 //!
+//! Each range also lists its *followers*, the cores that want to hear of its changes. It outlasts them for a while, so
+//! that a stream can resume from the feed. If there is no memory for a range, that of all keys takes its place.
+//!
 //! The index may hold an expiry that a later write has cancelled. That only repeats an event, because the feed looks up
 //! the current row of each key.
 
@@ -14,14 +17,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use crate::base::changefeed::WatchedKeys;
-use crate::base::limits::{FEED_LINGER, FEED_LINGER_LOW_MEMORY};
+use crate::base::hash::Map;
+use crate::base::limits::{FEED_LINGER, FEED_LINGER_LOW_MEMORY, FOLLOWER_TIMEOUT};
 use crate::base::record::Row;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
 /// The estimated memory of one expiry and of one range, in addition to their keys.
 const EXPIRY_OVERHEAD_BYTES: usize = 144;
-const RANGE_OVERHEAD_BYTES: usize = 320;
+const RANGE_OVERHEAD_BYTES: usize = 384;
 /// A range is scanned again this long before its horizon, if there is memory for the result.
 const RESCAN_LEAD_MS: u64 = 5000;
 /// The delay before a failed scan is retried.
@@ -37,9 +41,18 @@ struct SubscribedRange {
     since: u64,
     /// The time at which the subscription was last renewed.
     renewed_at: Cell<Instant>,
+    /// The id of each follower, with the id that it has given to this range.
+    followers: RefCell<Vec<(u64, u64)>>,
     /// Expiries from this one on may be missing from the index.
     horizon: RefCell<Option<Expiry>>,
     scan: RefCell<Option<Scan>>,
+}
+
+/// A core that follows this shard.
+struct Follower {
+    seen_at: Instant,
+    /// True if it follows all keys, because there was no memory for one of its ranges.
+    is_unfiltered: bool,
 }
 
 /// The progress of a running scan.
@@ -78,11 +91,12 @@ pub(super) struct ExpiryIndex {
     ranges: [BTreeMap<Box<[u8]>, Rc<SubscribedRange>>; 2],
     /// The distinct lengths of the prefixes. A write costs one lookup for each length, however many ranges there are.
     prefix_lengths: BTreeSet<usize>,
+    followers: Map<u64, Follower>,
     /// The ranges that have a horizon or a running scan. Scans are served round-robin in this order.
     incomplete: VecDeque<Weak<SubscribedRange>>,
     expiry_bytes: usize,
     range_bytes: usize,
-    /// The memory limit. A quarter is for the ranges, and the rest for the expiries.
+    /// The memory limit of the ranges. The expiries may take three quarters as much.
     bytes_max: usize,
     /// The time against which expiry is evaluated. It never goes back while there are subscriptions.
     pub clock_ms: u64,
@@ -127,36 +141,85 @@ impl ExpiryIndex {
     }
 
     /// Starts or renews the subscription to a range. `next_number` is the current position of the feed. Returns the
-    /// sequence number from which the feed has the range's expiries, or `None` if there is no memory for another range.
-    pub(super) fn subscribe(&mut self, keys: &WatchedKeys, next_number: u64, now: Instant) -> Option<u64> {
+    /// sequence number from which the feed has the range's expiries.
+    pub(super) fn subscribe(&mut self, keys: &WatchedKeys, next_number: u64, now: Instant) -> u64 {
+        self.range_for(keys, next_number, now).since
+    }
+
+    /// Renews a follower, or adds it if `is_new`. Returns false if it has been forgotten.
+    pub(super) fn renew_follower(&mut self, id: u64, is_new: bool, now: Instant) -> bool {
+        if is_new {
+            self.followers.entry(id).or_insert(Follower { seen_at: now, is_unfiltered: false });
+        }
+        self.followers.get_mut(&id).map(|follower| follower.seen_at = now).is_some()
+    }
+
+    /// Adds a range to a follower that has just been renewed. `ids` are those of the follower and of the range.
+    pub(super) fn follow(&mut self, ids: (u64, u64), keys: &WatchedKeys, next_number: u64, now: Instant) {
+        if self.followers[&ids.0].is_unfiltered {
+            return;
+        }
+        let range = self.range_for(keys, next_number, now);
+        self.followers.entry(ids.0).and_modify(|follower| follower.is_unfiltered = range.keys != *keys);
+        if !range.followers.borrow().contains(&ids) {
+            range.followers.borrow_mut().push(ids);
+        }
+    }
+
+    pub(super) fn unfollow(&mut self, ids: (u64, u64), keys: &WatchedKeys) {
+        if let Some(range) = self.ranges[usize::from(keys.exact)].get(&keys.prefix) {
+            range.followers.borrow_mut().retain(|other| *other != ids);
+        }
+    }
+
+    /// Calls `visit` with each follower of a key, once for each of its ranges that has the key.
+    pub(super) fn visit_followers(&self, key: &[u8], mut visit: impl FnMut(u64)) {
+        for range in self.ranges_containing(key) {
+            range.followers.borrow().iter().for_each(|(follower, _)| visit(*follower));
+        }
+    }
+
+    /// Returns the range of these keys, which is added if necessary, or else that of all keys.
+    fn range_for(&mut self, keys: &WatchedKeys, next_number: u64, now: Instant) -> Rc<SubscribedRange> {
         let ranges = &mut self.ranges[usize::from(keys.exact)];
         if let Some(range) = ranges.get(&keys.prefix) {
             range.renewed_at.set(now);
-            return Some(range.since);
+            return Rc::clone(range);
         }
-        if self.range_bytes + SubscribedRange::bytes(keys) > self.bytes_max / 4 {
-            return None;
+        let all = WatchedKeys::default();
+        if self.range_bytes + SubscribedRange::bytes(keys) > self.bytes_max && *keys != all {
+            return self.range_for(&all, next_number, now);
         }
         let range = Rc::new(SubscribedRange {
             keys: keys.clone(),
             since: next_number,
             renewed_at: Cell::new(now),
+            followers: RefCell::default(),
             horizon: RefCell::new(Some((self.clock_ms + 1, Rc::default()))),
             scan: RefCell::default(),
         });
         self.range_bytes += SubscribedRange::bytes(keys);
         self.incomplete.push_back(Rc::downgrade(&range));
         self.prefix_lengths.extend((!keys.exact).then_some(keys.prefix.len()));
-        ranges.insert(keys.prefix.clone(), range);
-        Some(next_number)
+        ranges.insert(keys.prefix.clone(), Rc::clone(&range));
+        range
     }
 
-    /// Ends the subscriptions that no stream has renewed recently. Returns true if there were any.
+    /// Forgets the silent followers, and ends the ranges that have long had none. Returns true if any has ended.
     pub(super) fn drop_idle_ranges(&mut self, now: Instant) -> bool {
         let before = self.range_bytes;
-        let linger = if before > self.bytes_max / 8 { FEED_LINGER_LOW_MEMORY } else { FEED_LINGER };
+        let linger = if before > self.bytes_max / 2 { FEED_LINGER_LOW_MEMORY } else { FEED_LINGER };
+        let count = self.followers.len();
+        self.followers.retain(|_, follower| now.since(follower.seen_at) < FOLLOWER_TIMEOUT);
         for ranges in &mut self.ranges {
             ranges.retain(|_, range| {
+                let mut followers = range.followers.borrow_mut();
+                if self.followers.len() < count {
+                    followers.retain(|(id, _)| self.followers.contains_key(id));
+                }
+                if !followers.is_empty() {
+                    range.renewed_at.set(now);
+                }
                 let is_idle = now.since(range.renewed_at.get()) >= linger;
                 self.range_bytes -= usize::from(is_idle) * SubscribedRange::bytes(&range.keys);
                 !is_idle
@@ -317,8 +380,11 @@ impl ExpiryIndex {
             self.update(key, *version, Some(*expires_at_ms));
         }
         range.scan.replace(page.resume.map(|after| Scan { after: Some(after), ..scan }));
-        if range.is_complete() {
-            self.incomplete.retain(|range| !range.ptr_eq(&request.range));
+        // The range was moved to the back when its page was requested.
+        if range.is_complete()
+            && let Some(at) = self.incomplete.iter().rposition(|range| range.ptr_eq(&request.range))
+        {
+            self.incomplete.remove(at);
         }
     }
 }

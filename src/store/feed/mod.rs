@@ -1,8 +1,8 @@
 //! The change feed of a shard: the keys that were most recently written or have expired. It exists only while there are
 //! watchers.
 //!
-//! The feed holds only keys. Their values are looked up when they are sent, so a row that arrives late or twice never
-//! makes a watcher see an older value.
+//! The feed holds only keys. Their rows are looked up when they are reported, so a report has the newest version even
+//! if an older one has arrived later.
 
 mod expiries;
 mod positions;
@@ -16,20 +16,14 @@ use std::collections::{BTreeSet, VecDeque};
 use self::expiries::ExpiryIndex;
 use self::positions::Marks;
 use super::{Lookup, ReadError, Store};
-use crate::base::bugs;
-use crate::base::bugs::Bug;
-use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, PURGED};
+use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::{CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
-use crate::base::record::{Entry, OwnedEntry, Row, State, is_reserved_key};
+use crate::base::record::{Entry, OwnedEntry, Row, is_reserved_key};
 use crate::base::rows::Rows;
 use crate::base::time::Instant;
-use crate::base::version::Version;
 use crate::rt::Rt;
-
-/// The entry that is sent for a key that has no row, because its tombstone has been purged.
-const PURGED: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// A feed ends when the clock is set back by more than this, because values that it has reported as expired become
 /// visible again. A smaller step is within the clock skew that is allowed between members.
@@ -48,8 +42,6 @@ pub(crate) struct Feed {
     bytes_max: usize,
     expiries: ExpiryIndex,
     marks: Marks,
-    /// Empty unless [`Bug::LateRowShown`] is planted.
-    last_written: Map<Box<[u8]>, OwnedEntry>,
 }
 
 impl Feed {
@@ -68,9 +60,6 @@ impl Feed {
     }
 
     fn push(&mut self, row: Row<'_>) {
-        if bugs::is_active(Bug::LateRowShown) {
-            self.last_written.insert(row.key.into(), row.entry.to_owned());
-        }
         if self.expiries.bytes() > 0 {
             self.expiries.on_write(row);
         }
@@ -96,16 +85,44 @@ impl Feed {
         debug_assert!(self.starts[0] >= self.dropped, "only the bytes of evicted keys are dropped");
     }
 
-    /// Starts or renews the subscription of a request to expiries. Returns the time against which expiry is evaluated,
-    /// or `None` if there is no memory for the subscription. If the feed may lack expiries since the request's
-    /// position, that position is reset.
-    pub(crate) fn subscribe(&mut self, follow: &mut FeedRequest, now: Instant) -> Option<u64> {
+    /// Subscribes to the expiries of a request's keys, and takes the updates out of it. Returns the time against which
+    /// expiry is evaluated. If the feed may lack expiries since the request's position, that position is reset.
+    pub(crate) fn subscribe(&mut self, request: &mut FeedRequest, now: Instant) -> u64 {
         let next_number = self.end().number;
-        let since = self.expiries.subscribe(&follow.keys, next_number, now);
-        if since.is_none_or(|since| follow.from.number < since) {
-            follow.from = FeedPosition::default();
+        let id = request.follower_id();
+        let is_complete = match &mut request.follower {
+            Some(update) => {
+                let is_known = self.expiries.renew_follower(id, update.is_new, now);
+                for (range, keys) in update.added.drain(..).filter(|_| is_known) {
+                    self.expiries.follow((id, range), &keys, next_number, now);
+                }
+                for (range, keys) in update.removed.drain(..) {
+                    self.expiries.unfollow((id, range), &keys);
+                }
+                is_known
+            }
+            None => {
+                if request.waits && self.expiries.renew_follower(id, true, now) {
+                    self.expiries.follow((id, 0), &request.keys, next_number, now);
+                }
+                self.expiries.subscribe(&request.keys, next_number, now) <= request.from.number || !request.subscribes
+            }
+        };
+        if !is_complete {
+            request.from = FeedPosition::default();
         }
-        since.map(|_| self.expiries.clock_ms)
+        self.expiries.clock_ms
+    }
+
+    /// Calls `visit` at least once with each follower of a key.
+    pub(crate) fn visit_followers(&self, key: &[u8], visit: impl FnMut(u64)) {
+        self.expiries.visit_followers(key, visit);
+    }
+
+    fn is_followed(&self, key: &[u8], follower: u64) -> bool {
+        let mut is_followed = false;
+        self.visit_followers(key, |id| is_followed |= id == follower);
+        is_followed
     }
 
     /// Ends the subscriptions that no stream has renewed recently.
@@ -171,9 +188,11 @@ impl Feed {
         let mut bytes = 0;
         let since = self.since(follow.from);
         let mut response = FeedResponse { next: self.end(), lost: since.is_none(), ..FeedResponse::default() };
-        for (number, key) in
-            since.into_iter().flatten().filter(|(_, key)| follow.selects(partitioner, key) && seen.insert(*key))
-        {
+        let is_wanted = |key| {
+            follow.selects(partitioner, key)
+                && follow.follower.as_ref().is_none_or(|update| self.is_followed(key, update.id))
+        };
+        for (number, key) in since.into_iter().flatten().filter(|(_, key)| is_wanted(key) && seen.insert(*key)) {
             if keys.len() >= SCAN_PAGE_ROWS || bytes >= SCAN_PAGE_BYTES {
                 response.next.number = number;
                 response.more = true;
@@ -249,62 +268,55 @@ impl ChangeFeed {
     pub(crate) fn end(&self) {
         self.current.take();
     }
+}
 
-    /// Completes a [`Feed::page`] with the current rows of as many of its keys as fit.
-    async fn fill_page(
-        &self,
-        store: &Store,
-        FeedPage { keys, mut response }: FeedPage,
-        is_small: bool,
-        clock_ms: Option<u64>,
-    ) -> Result<FeedResponse, ReadError> {
-        for ChangedKey { number, key } in &keys {
-            if !self.add_row(store, key, &mut response.rows, is_small, clock_ms).await? {
-                response.next.number = *number;
-                response.more = true;
-                break;
-            }
+/// Completes a [`Feed::page`] with the current rows of as many of its keys as fit.
+async fn fill_page(
+    store: &Store,
+    request: &FeedRequest,
+    FeedPage { keys, mut response }: FeedPage,
+    clock_ms: Option<u64>,
+) -> Result<FeedResponse, ReadError> {
+    for ChangedKey { number, key } in &keys {
+        if !add_row(store, request, key, &mut response.rows, clock_ms).await? {
+            response.next.number = *number;
+            response.more = true;
+            break;
         }
-        Ok(response)
     }
+    Ok(response)
+}
 
-    /// Adds the current row of `key` to a page, or returns false if that is full. If `is_small` is true, it adds only a
-    /// row that is in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a
-    /// value that has expired by then as a deletion.
-    async fn add_row(
-        &self,
-        store: &Store,
-        key: &[u8],
-        rows: &mut Rows,
-        is_small: bool,
-        clock_ms: Option<u64>,
-    ) -> Result<bool, ReadError> {
-        let hash = KeyHash::of(key);
-        let mut add = |entry: Option<Entry<'_>>| {
-            let entry = entry.unwrap_or(PURGED);
-            let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
-            let entry = shown.filter(|entry| entry.value().is_none()).unwrap_or(entry);
-            let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
-            let fits = if is_small {
-                rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
-            } else {
-                rows.byte_len() < SCAN_PAGE_BYTES
-            };
-            fits.then(|| rows.push(Row { key, entry })).is_some()
-        };
-        let got = if bugs::is_active(Bug::LateRowShown) {
-            let feed = self.current.borrow();
-            let last = feed.as_ref().and_then(|feed| feed.last_written.get(key));
-            Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
+/// Adds the current row of `key` to a page, or returns false if that is full. A request that waits for values gets only
+/// rows that are in memory, up to a small size, and gets a value that has expired by `clock_ms` as a deletion.
+async fn add_row(
+    store: &Store,
+    request: &FeedRequest,
+    key: &[u8],
+    rows: &mut Rows,
+    clock_ms: Option<u64>,
+) -> Result<bool, ReadError> {
+    let hash = KeyHash::of(key);
+    let is_small = request.waits && !request.omits_values;
+    let mut add = |entry: Option<Entry<'_>>| {
+        let entry = entry.unwrap_or(PURGED);
+        let deletion = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0).filter(|entry| entry.value().is_none());
+        let entry = if request.omits_values { entry.without_value() } else { deletion.unwrap_or(entry) };
+        let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
+        let fits = if is_small {
+            rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
         } else {
-            store.get(key, hash, &mut add)?
+            rows.byte_len() < SCAN_PAGE_BYTES
         };
-        Ok(match got {
-            Lookup::Answer(is_added) => is_added,
-            Lookup::Disk(_) if is_small => false,
-            Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
-        })
-    }
+        fits.then(|| rows.push(Row { key, entry })).is_some()
+    };
+    let got =
+        if request.omits_values { store.get_without_blob(key, &mut add)? } else { store.get(key, hash, &mut add)? };
+    Ok(match got {
+        Lookup::Answer(is_added) => is_added,
+        Lookup::Disk(_) if is_small => false,
+        Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
+    })
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{CLOCK_STEP_BACK_MAX_MS, ChangeFeed, Feed, FeedPage, scan};
-use crate::base::bugs::{self, Bug};
+use super::{CLOCK_STEP_BACK_MAX_MS, ChangeFeed, Feed, FeedPage, add_row, fill_page, scan};
 use crate::base::changefeed::durable::{DurablePosition, DurableResponse, StateReason};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
 use crate::base::time::Instant;
@@ -103,7 +102,7 @@ impl ChangeFeed {
         page: FeedPage,
         clock_ms: Option<u64>,
     ) -> Result<FeedResponse, ReadError> {
-        let mut response = self.fill_page(store, page, request.waits, clock_ms).await?;
+        let mut response = fill_page(store, request, page, clock_ms).await?;
         let Some(clock_ms) = clock_ms else {
             return Ok(response);
         };
@@ -146,7 +145,7 @@ impl ChangeFeed {
         let found = found.map_err(|error| store.on_read_error(error))?;
         // The rows are looked up, because a table that the scan has skipped may have replaced an expired value.
         for key in &found.keys {
-            if !self.add_row(store, key, &mut response.rows, false, Some(clock_ms)).await? {
+            if !add_row(store, request, key, &mut response.rows, Some(clock_ms)).await? {
                 return Ok(response.rows.last().map(|row| row.key.into()));
             }
         }
@@ -166,8 +165,7 @@ impl ChangeFeed {
         let feed = self.current();
         let feed = feed.as_ref().filter(|feed| feed.first.feed == at.feed)?;
         let stored = stored_run(store)?;
-        let is_sent = |mark: &Mark| mark.number <= at.number || bugs::is_active(Bug::PositionOvertakesBacklog);
-        let mark = feed.marks.iter().rfind(|mark| is_sent(mark) && mark.is_within(stored))?;
+        let mark = feed.marks.iter().rfind(|mark| mark.number <= at.number && mark.is_within(stored))?;
         Some(DurablePosition {
             run: mark.run,
             read_seq: store.repair_state().seq(),

@@ -22,8 +22,8 @@ use crate::store::table::{Table, successor_key};
 
 /// The most keys that one page examines.
 const PAGE_KEYS: usize = 1024;
-/// The maximum number of pages per call, after which other shards are served.
-const PAGES_PER_CALL: usize = 32;
+/// The maximum number of pages per call, after which other shards are served. Most pages of many new ranges are tiny.
+const PAGES_PER_CALL: usize = 512;
 /// The number of entries that a cursor reads ahead.
 const READ_AHEAD: usize = 128;
 /// The most bytes of unchanged rows that one page of a catch-up examines.

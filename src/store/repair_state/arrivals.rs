@@ -152,7 +152,7 @@ impl Arrivals {
             let has_groups = position.read_seq <= run.seq || self.current_run() == Some(*run);
             run.id == position.run && has_groups && position.floor_ms <= run.floor_ms
         };
-        if !self.runs.iter().any(includes) && !bugs::is_active(Bug::TokenUsedWithOtherReplica) {
+        if !self.runs.iter().any(includes) {
             return Err(StateReason::UnknownPosition);
         }
         let late = self.late.iter().find(|rows| rows.seq > position.sent_seq);

@@ -115,16 +115,8 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
         shard.store.flush().await;
         let memory = FeedMemory { ring_bytes: 1 << 20, expiry_bytes: 1 << 20 };
         let feed = || shard.store.feed.get_or_start(&shard.store.rt, memory, rt.wall_ms());
-        let mut subscription = FeedRequest {
-            shard: 0,
-            keys: WatchedKeys { prefix: Box::default(), exact: false },
-            slices: None,
-            from: FeedPosition::default(),
-            waits: false,
-            subscribes: true,
-            durable: None,
-        };
-        assert!(feed().subscribe(&mut subscription, rt.now()).is_some());
+        let mut subscription = FeedRequest::for_keys(0, WatchedKeys::default(), FeedPosition::default());
+        feed().subscribe(&mut subscription, rt.now());
         subscription.from = feed().end();
         rt.sleep(2 * MINUTE).await;
         while feed().begin_scans() {

@@ -6,7 +6,7 @@ use super::moving::{Pull, ShardOf};
 use super::scan::ScanOptions;
 use super::*;
 use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
-use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, FollowerUpdate, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
 use crate::base::history::key_times::KeyTimes;
@@ -169,8 +169,21 @@ fn feed_request(exact: bool, durable: Option<DurableRequest>) -> WatchMessage<'s
         waits: !exact,
         subscribes: false,
         durable,
+        omits_values: false,
+        follower: None,
     };
     WatchMessage::FeedRequest(Box::new(request))
+}
+
+/// A follower's request that adds one range, and removes another.
+pub(crate) fn follower_request() -> Message<'static> {
+    let range = |id, exact| vec![(id, WatchedKeys { prefix: (*b"a").into(), exact })];
+    let request = FeedRequest {
+        durable: Some(DurableRequest { position: None, catch_up_after: None }),
+        follower: Some(FollowerUpdate { id: 7, is_new: false, added: range(2, true), removed: range(1, false) }),
+        ..FeedRequest::for_keys(3, WatchedKeys::default(), FEED_POSITION)
+    };
+    Message::Watch(WatchMessage::FeedRequest(Box::new(request)))
 }
 
 fn feed_response(more: bool, durable: Option<DurableResponse>) -> WatchMessage<'static> {
@@ -232,6 +245,7 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
     vec![
         catch_up,
         catch_up_page,
+        follower_request(),
         Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
         Message::Compare { compare: compare(None), since: 258 },
         Message::History(HistoryMessage::Request(Box::new(DisplacedRequest {

@@ -121,6 +121,9 @@ fn the_messages_of_a_catch_up_have_stable_bytes() {
     assert_encoding(&request, 0x1a, &[&[2, 3, 0][..], &feed, &[1, b'a', 3], &position, &[1, b'k']].concat());
     assert_encoding(&page, 0x9a, &[&[2][..], &feed, &[0, 15], &position, &[1, b'k'], &position].concat());
     assert_encoding(&refusal, 0x9a, &[&[2][..], &feed, &[0, 0, 5]].concat());
+    let subscribed = [8u64.to_le_bytes(), 258u64.to_le_bytes()].concat();
+    let follower = [&[1][..], &7u64.to_le_bytes(), &[0, 1, 2, 1, 1, b'a'], &[1, 1, 0, 1, b'a']].concat();
+    assert_encoding(&samples::follower_request(), 0x1b, &[&[0, 3, 0][..], &subscribed, &[0, 0], &follower].concat());
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! 18 StatusRequest                                                       98 Status        varint length, a JSON object
 //! 19 FeedRequest  flags u8, shard u16, position, prefix, [slices 512]    99 FeedResponse  flags u8, position, rows
 //! 1a FeedRequest  the same, and a durable request                        9a FeedResponse  the same, a durable response
+//! 1b FeedRequest  like 1a, for rows without values, and a follower
 //! 1e TopRequest                                                          9e Top           varint length, a JSON object
 //! 1f SizesRequest slices 512                                             98 Status
 //!
@@ -11,6 +12,9 @@
 //!
 //! durable request  = flags u8, [durable position], [key]                            flags = 1 POSITION, 2 CATCH_UP,
 //! durable response = flags u8, durable position or reason u8, [key], [next position]        4 NEXT, 8 REFUSES_WRITES
+//!
+//! follower = 0 | 1, id u64, is_new u8, added ranges, removed ranges
+//! ranges   = count varint, (id varint, exact u8, prefix)*
 //! ```
 //!
 //! Feed ids are odd. A `FeedRequest` that subscribes to expiries names its feed with the lowest bit cleared, and names
@@ -19,9 +23,9 @@
 use std::borrow::Cow;
 
 use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableResponse, StateReason};
-use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
-use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, FollowerUpdate, WatchedKeys};
+use crate::base::codec::{Cursor, put_prefixed, put_varint};
+use crate::base::limits::{FOLLOWER_UPDATE_RANGES_MAX, KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
 use crate::base::slices::Slices;
 use crate::wire::codec::{Malformed, put_rows, read_bound, read_bytes, read_flags, read_rows, read_slices};
 
@@ -52,6 +56,7 @@ const FEED_REQUEST: u8 = 0x19;
 const FEED_RESPONSE: u8 = 0x99;
 const DURABLE_FEED_REQUEST: u8 = 0x1a;
 const DURABLE_FEED_RESPONSE: u8 = 0x9a;
+const KEYS_FEED_REQUEST: u8 = 0x1b;
 const TOP_REQUEST: u8 = 0x1e;
 const TOP: u8 = 0x9e;
 const SIZES_REQUEST: u8 = 0x1f;
@@ -61,6 +66,7 @@ impl<'a> WatchMessage<'a> {
         match self {
             WatchMessage::StatusRequest => STATUS_REQUEST,
             WatchMessage::Status { .. } => STATUS,
+            WatchMessage::FeedRequest(request) if request.omits_values => KEYS_FEED_REQUEST,
             WatchMessage::FeedRequest(request) if request.durable.is_some() => DURABLE_FEED_REQUEST,
             WatchMessage::FeedResponse(response) if response.durable.is_some() => DURABLE_FEED_RESPONSE,
             WatchMessage::FeedRequest(_) => FEED_REQUEST,
@@ -89,7 +95,9 @@ impl<'a> WatchMessage<'a> {
             TOP_REQUEST => WatchMessage::TopRequest,
             TOP => WatchMessage::Top { json: read_bytes(cursor, TOP_BYTES_MAX)? },
             SIZES_REQUEST => WatchMessage::SizesRequest(read_slices(cursor, true)?.ok_or(Malformed)?),
-            FEED_REQUEST | DURABLE_FEED_REQUEST => WatchMessage::FeedRequest(Box::new(read_request(kind, cursor)?)),
+            FEED_REQUEST | DURABLE_FEED_REQUEST | KEYS_FEED_REQUEST => {
+                WatchMessage::FeedRequest(Box::new(read_request(kind, cursor)?))
+            }
             FEED_RESPONSE | DURABLE_FEED_RESPONSE => {
                 WatchMessage::FeedResponse(Cow::Owned(read_response(kind, cursor)?))
             }
@@ -117,6 +125,38 @@ fn put_request(out: &mut Vec<u8>, request: &FeedRequest) {
     if let Some(key) = catch_up_after {
         put_prefixed(out, key);
     }
+    if request.omits_values {
+        out.push(request.follower.is_some().into());
+    }
+    if let Some(FollowerUpdate { id, is_new, added, removed }) = &request.follower {
+        out.extend(id.to_le_bytes());
+        out.push((*is_new).into());
+        put_ranges(out, added);
+        put_ranges(out, removed);
+    }
+}
+
+fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, WatchedKeys)]) {
+    put_varint(out, ranges.len() as u64);
+    for (id, keys) in ranges {
+        put_varint(out, *id);
+        out.push(keys.exact.into());
+        put_prefixed(out, &keys.prefix);
+    }
+}
+
+fn read_ranges(cursor: &mut Cursor<'_>) -> Result<Vec<(u64, WatchedKeys)>, Malformed> {
+    let count = cursor.varint()?;
+    if count > FOLLOWER_UPDATE_RANGES_MAX as u64 {
+        return Err(Malformed);
+    }
+    let mut ranges = Vec::new();
+    for _ in 0..count {
+        let id = cursor.varint()?;
+        let exact = read_flags(cursor, 1)? == 1;
+        ranges.push((id, WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact }));
+    }
+    Ok(ranges)
 }
 
 fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedRequest, Malformed> {
@@ -124,11 +164,13 @@ fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedRequest, Malfor
     let shard = cursor.u16()?;
     let from = read_position(cursor)?;
     let subscribes = from.feed != 0 && from.feed & 1 == 0;
-    let request = FeedRequest {
+    let mut request = FeedRequest {
         shard,
         from: FeedPosition { feed: from.feed | u64::from(subscribes), ..from },
         subscribes,
         durable: None,
+        omits_values: kind == KEYS_FEED_REQUEST,
+        follower: None,
         keys: WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact: flags & 1 != 0 },
         waits: flags & 2 != 0,
         slices: read_slices(cursor, flags & 4 != 0)?,
@@ -139,7 +181,14 @@ fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedRequest, Malfor
     let flags = read_flags(cursor, 3)?;
     let position = if flags & 1 == 0 { None } else { Some(DurablePosition::read(cursor)?) };
     let catch_up_after = read_bound(cursor, flags & 2 != 0)?.map(Box::from);
-    Ok(FeedRequest { durable: Some(DurableRequest { position, catch_up_after }), ..request })
+    request.durable = Some(DurableRequest { position, catch_up_after });
+    if request.omits_values && read_flags(cursor, 1)? == 1 {
+        let id = cursor.u64()?;
+        let is_new = read_flags(cursor, 1)? == 1;
+        request.follower =
+            Some(FollowerUpdate { id, is_new, added: read_ranges(cursor)?, removed: read_ranges(cursor)? });
+    }
+    Ok(request)
 }
 
 fn put_response(out: &mut Vec<u8>, response: &FeedResponse) {
@@ -207,7 +256,7 @@ mod tests {
         {
             let keys = WatchedKeys { prefix: Box::default(), exact: false };
             let from = FeedPosition { feed, number: 1 };
-            let request = FeedRequest { shard: 0, keys, slices: None, from, waits: false, subscribes, durable: None };
+            let request = FeedRequest { subscribes, ..FeedRequest::for_keys(0, keys, from) };
             let mut bytes = Vec::new();
             put_request(&mut bytes, &request);
             assert_eq!(bytes[3..11], u64::to_le_bytes(sent));

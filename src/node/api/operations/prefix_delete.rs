@@ -183,6 +183,7 @@ impl PrefixDeletion {
             rows_max: Some(round_keys.min(self.keys_left().saturating_add(1))),
             writer: &KEY_WRITER,
             listing: None,
+            expired_by_ms: 0,
         };
         let needed = match (write_quorum(context.core.admission(), self.request.level)?, self.request.level) {
             (Required::LocalQuorum, _) => Required::LocalQuorum,

@@ -74,7 +74,7 @@ impl Running {
             (Operation::Scan(scan), _) => Ok(scan.advance(context, call)),
             (Operation::MultiGet(mget), _) => Ok(mget.advance(context, call, read_hold)),
             (Operation::Past(read), outcome) => Ok(read.advance(context, call, outcome)),
-            (Operation::Watch(watch), outcome) => Ok(watch.advance(context, call, outcome)),
+            (Operation::Watch(watch), outcome) => Ok(watch.advance(context, call, read_hold, outcome)),
             (Operation::PrefixDeletion(deletion), outcome) => deletion.advance(context, call, outcome),
             (Operation::Shrinking(write), outcome) => write.advance(context, call, outcome),
             // The others have nothing to do until an outcome arrives.

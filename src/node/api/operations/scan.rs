@@ -77,7 +77,7 @@ impl ScanResponse {
             }
         };
         let (from, to) = (request.from.take(), request.to.take());
-        let query = ScanQuery { from, to, direction, rows_max: request.rows_max, writer, listing };
+        let query = ScanQuery { from, to, direction, rows_max: request.rows_max, writer, listing, expired_by_ms: 0 };
         let ticket =
             context.coordinator.scans.start(context.core, connection, request.tenant, query, readers, isolation)?;
         Ok(ScanResponse { ticket, stream: None, format, direction, at: isolation.at(), started_at: Some(context.now) })

@@ -248,8 +248,9 @@ impl PrefixDeleteRequest {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WatchRequest {
     pub keys: WatchedKeys,
-    pub start: WatchStart,
-    /// How long the stream waits for a source that is down.
+    /// `None` for a long poll.
+    pub start: Option<WatchStart>,
+    /// How long the stream waits for a quorum before it ends.
     pub failover: Duration,
     /// The longest time between two lines.
     pub heartbeat: Duration,

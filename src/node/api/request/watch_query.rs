@@ -56,9 +56,10 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let pairs = fields::pairs(request.fields);
     let last = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
     let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|token| !token.is_empty());
+    let keys = WatchedKeys { prefix: prefix.into(), exact };
     Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
-        keys: WatchedKeys { prefix: prefix.into(), exact },
-        start: after.map_or(without_token, WatchStart::parse),
+        start: Some(after.map_or(without_token, |token| WatchStart::parse(token, &keys))),
+        keys,
         failover,
         heartbeat,
         mode: if Accept::names(request.fields, "text/event-stream") { WatchMode::Events } else { WatchMode::Lines },
@@ -79,7 +80,7 @@ pub(super) fn poll(
     ))?;
     Ok(Op::Data(DataOp::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: key.into(), exact: true },
-        start: WatchStart::State(StateReason::Start),
+        start: None,
         failover: Duration::ZERO,
         heartbeat: WATCH_HEARTBEAT,
         mode: WatchMode::LongPoll(LongPoll { wait, level, after }),

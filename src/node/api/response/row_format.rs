@@ -37,7 +37,7 @@ pub(crate) enum RowFormat {
 }
 
 /// The maximum factor by which JSON escaping expands a value: one byte can become `\u0000`.
-const GROWTH: usize = 6;
+pub(in crate::node::api) const GROWTH: usize = 6;
 
 impl RowFormat {
     pub(crate) fn writer(self) -> &'static RowWriter {

@@ -54,6 +54,8 @@ pub(crate) struct ScanQuery {
     pub writer: &'static RowWriter,
     /// Present if the scan has a delimiter. A common prefix then counts as one row.
     pub listing: Option<Box<Listing>>,
+    /// Values that end by this time count as expired, even if this node's clock has not reached it.
+    pub expired_by_ms: u64,
 }
 
 /// The sources that a scan merges.

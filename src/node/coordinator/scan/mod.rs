@@ -105,7 +105,7 @@ impl Scans {
         let group = query.group(partitioner);
         let replicas = ScanReplicas::new(readers, group, core.replicas().epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
-        let time_ms = isolation.at().map_or(core.shards.now_ms(), |at| at.wall_ms());
+        let time_ms = isolation.at().map_or(core.shards.now_ms().max(query.expired_by_ms), |at| at.wall_ms());
         let mut merge = ScanMerge::new(partitioner, query, sources, time_ms);
         merge.set_isolation(isolation);
         let may_join_pages = self.open.len() < SCANS_WITH_JOINED_PAGES_MAX;

@@ -21,6 +21,7 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
+use crate::node::coordinator::read::ReadOptions;
 use crate::node::coordinator::{Coordinator, Purpose};
 use crate::node::core::Core;
 use crate::node::messages::address::{CoordinatorTicket, ReplyTo};
@@ -113,9 +114,8 @@ impl Registers {
     /// Reads a key as a GET that needs this many replicas does.
     pub(in crate::node::coordinator) fn get(&self, key: &[u8], needed: Required) -> Operation<'_> {
         let key: Box<[u8]> = key.into();
-        self.start(true, move |coordinator, core, reply_to| match core.cluster {
-            Some(_) => coordinator.read_from_replicas(core, reply_to, key, needed),
-            None => coordinator.start_cas(core, reply_to, CasRequest::read(key, 1)),
+        self.start(true, move |coordinator, core, reply_to| {
+            coordinator.read_key(core, reply_to, key, ReadOptions::any_version(needed))
         })
     }
 

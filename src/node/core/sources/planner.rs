@@ -1,4 +1,4 @@
-//! Plans which members read which slices for a scan or a watch, by applying `cluster::scan_plan` to the current
+//! Plans which members read which slices for a scan, by applying `cluster::scan_plan` to the current
 //! placement and to what this core knows about the members.
 
 use std::rc::{Rc, Weak};
@@ -12,7 +12,7 @@ use crate::cluster::scan_plan::{NoScanPlan, NodeSlices, ScanPlanner, readers_of_
 use crate::node::core::ClusterState;
 use crate::node::peer::membership::Membership;
 
-/// Plans the scans and watches of one core, and caches the plans until the placement changes.
+/// Plans the scans of one core, and caches the plans until the placement changes.
 #[derive(Default)]
 pub(crate) struct SourcePlanner {
     /// The placement to which `planners` belong. A strong reference would count as a request in flight under it, and
@@ -72,17 +72,6 @@ impl SourcePlanner {
         });
         let replicas: Vec<_> = replicas.collect();
         self.planners(&cluster.members)[0].plan_replacements(slices, &replicas)
-    }
-
-    /// Plans a watch: chooses one usable replica of the current configuration for each slice.
-    pub(crate) fn plan_watch(
-        &mut self,
-        cluster: &ClusterState,
-        is_usable: impl Fn(NodeId) -> bool + Clone,
-    ) -> Result<&[NodeSlices], NoScanPlan> {
-        let planner = &mut self.planners(&cluster.members)[0];
-        planner.set_distances(cluster.peers.latencies.distances());
-        planner.plan(1, candidates(cluster, is_usable))
     }
 
     /// Returns the planners for the current placement, which are new if that has changed.

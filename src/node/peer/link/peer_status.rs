@@ -15,8 +15,8 @@ use crate::cluster::standing::{Pace, Standing};
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
-    PROTOCOL_VERSION, PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_HELD_CAS, PROTOCOL_VERSION_MARKED_PROMISES,
-    describe_too_old,
+    PROTOCOL_VERSION, PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_FOLLOWERS, PROTOCOL_VERSION_HELD_CAS,
+    PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -224,6 +224,11 @@ impl Peers {
     /// True if a peer can mark the keys with open promises in the pages of a scan.
     pub(crate) fn marks_promises(&self, node: NodeId) -> bool {
         self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_MARKED_PROMISES
+    }
+
+    /// True if the change feeds of a peer take followers.
+    pub(crate) fn has_followers(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= PROTOCOL_VERSION_FOLLOWERS
     }
 
     /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be

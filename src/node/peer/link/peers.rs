@@ -228,15 +228,25 @@ impl Peers {
     /// Like [`Peers::ask`], on the link to the core that owns the shard of the request.
     pub(crate) fn ask_shard(&mut self, node: NodeId, request: MoveRequest) -> Oneshot<PeerResponse> {
         let (ticket, response) = self.task_requests.begin();
-        let core = self.peers[node.index()].core_for_shard(Some(request.shard.shard)).ok_or(NotSent::Down);
-        let message = Message::Move(Box::new(request));
-        let tag = RequestTag::Task(ticket);
-        match core.and_then(|core| self.send_on(self.rt.now(), LinkId { node, core: core as u16 }, tag, &message)) {
+        let shard = request.shard.shard;
+        match self.send_to_shard(node, shard, RequestTag::Task(ticket), &Message::Move(Box::new(request))) {
             Ok(()) => {}
             Err(NotSent::Busy) => self.task_requests.finish(ticket, PeerResponse::Refused(RefusalReason::Busy)),
             Err(NotSent::Down) => self.task_requests.finish(ticket, PeerResponse::Lost),
         }
         response
+    }
+
+    /// Like [`Peers::send`], on the link to the core that owns one of the peer's shards.
+    pub(crate) fn send_to_shard(
+        &mut self,
+        node: NodeId,
+        shard: u16,
+        request: RequestTag,
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        let core = self.peers[node.index()].core_for_shard(Some(shard)).ok_or(NotSent::Down)? as u16;
+        self.send_on(self.rt.now(), LinkId { node, core }, request, message)
     }
 
     /// Asks a peer to store rows under the versions that they have.

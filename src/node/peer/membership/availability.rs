@@ -1,7 +1,7 @@
 //! Finds the keys for which this node reaches too few replicas for its default level.
 //!
 //! Such keys may be written on the other side of a partition, unseen by this node. If they are most keys, the node is
-//! *cut off*: it is not ready, and ends its watches. Only members that are down count, so that full disks and overload,
+//! *cut off*: it is not ready. Only members that are down count, so that full disks and overload,
 //! which hit all members alike, take no node out of service.
 
 use std::cell::Ref;
@@ -15,7 +15,6 @@ use crate::cluster::quorum::{ChosenQuorums, Required, RequiredAcks, TWO_REPLICAS
 use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::failure::Failure;
 
 /// The slices that lack a quorum under the current placement. They are cached, because finding them examines all.
 #[derive(Default)]
@@ -31,43 +30,24 @@ impl Membership {
         2 * self.unavailable(peers).slices.len() > Slices::ALL.len()
     }
 
-    /// Returns the failure of a watch that cannot expect to see the writes of its keys. That holds for a watch of
-    /// `only` one slice if it lacks a quorum, and for any other if this node is cut off.
-    pub(crate) fn watch_failure(&self, peers: &Peers, only: Option<Slice>) -> Option<Failure> {
-        let slice = match only {
-            None if self.is_cut_off(peers) => self.unavailable(peers).slices.iter().next()?,
-            only => only?,
-        };
-        let (alive, needed) = self.shortfall(peers, slice, &self.unavailable(peers).down)?;
-        Some(Failure::Unavailable { alive, needed })
-    }
-
-    /// Returns a member that is down, and that some key lacks for a quorum.
-    pub(crate) fn member_missing_for_quorum(&self, peers: &Peers) -> Option<NodeId> {
-        let unavailable = self.unavailable(peers);
-        unavailable.down.first()?;
-        let replicas = self.placement.replicas(unavailable.slices.iter().next()?);
-        replicas.iter().copied().find(|node| unavailable.down.contains(node))
-    }
-
     fn unavailable(&self, peers: &Peers) -> Ref<'_, Unavailable> {
         let down = || peers.others().filter(|node| !peers.is_reachable(*node));
         if !down().eq(self.unavailable.borrow().down.iter().copied()) {
             let down: Vec<NodeId> = down().collect();
-            let slices = Slice::all().filter(|slice| self.shortfall(peers, *slice, &down).is_some()).collect();
+            let slices = Slice::all().filter(|slice| self.lacks_quorum(peers, *slice, &down)).collect();
             self.unavailable.replace(Unavailable { down, slices });
         }
         self.unavailable.borrow()
     }
 
-    /// Returns how many replicas of the slice are left without `down`, and how many are needed, if they are too few.
-    fn shortfall(&self, peers: &Peers, slice: Slice, down: &[NodeId]) -> Option<(u16, u16)> {
+    /// True if too few replicas of the slice are left without `down`.
+    fn lacks_quorum(&self, peers: &Peers, slice: Slice, down: &[NodeId]) -> bool {
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let count = self.targets(peers, slice, &mut targets);
         let targets = &targets[..count];
-        let quorum = self.placement.quorum_through(self.config.me, slice, targets, self.required_for_service())?;
+        let quorum = self.placement.quorum_through(self.config.me, slice, targets, self.required_for_service());
         let reached = mask_of(targets, |target| !down.contains(&target.node));
-        (!quorum.is_met(reached)).then(|| quorum.progress(reached))
+        quorum.is_some_and(|quorum| !quorum.is_met(reached))
     }
 
     /// Returns what the default level requires. If W and R differ, a majority is enough where it serves one of them,

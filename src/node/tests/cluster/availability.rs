@@ -25,7 +25,7 @@ fn start(seed: u64, zones: &[&str], chosen: ChosenQuorums, level: ConsistencyLev
     cluster
 }
 
-fn with_defaults(seed: u64, zones: &[&str]) -> TestCluster {
+pub(super) fn with_defaults(seed: u64, zones: &[&str]) -> TestCluster {
     start(seed, zones, ChosenQuorums::default(), ConsistencyLevel::Default)
 }
 
@@ -40,7 +40,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_ends_its_watches() {
     for seed in seeds(2) {
         let cluster = with_defaults(seed, &[""; 3]);
         assert_eq!(cluster.request(A, &put_with("w=3", "k", "old")), "200 OK");
-        let targets = ["/watch", "/watch?key=k", "/watch?failover=5m"];
+        let targets = ["/watch", "/watch?key=k", "/watch?failover=1s"];
         let mut watches = targets.map(|target| cluster.open(C, target, ""));
         let mut healthy = cluster.open(A, "/watch", "");
         for watch in watches.iter_mut().chain([&mut healthy]) {
@@ -58,7 +58,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_ends_its_watches() {
         assert_eq!([A, B, C].map(|node| is_ready(&cluster, node)), [true, true, false]);
         assert_eq!(healthy.events(MOMENT), ["k=new"]);
         assert_eq!(poll.response(), REFUSAL);
-        for target in targets {
+        for target in &targets[..2] {
             assert_eq!(cluster.open(C, target, "").response(), REFUSAL, "{target}");
         }
         assert_eq!(cluster.request(C, &put_with("w=1", "new", "v")), "200 OK");
@@ -90,9 +90,10 @@ fn readiness_follows_the_default_level() {
 
 #[test]
 #[ignore = "long run"]
-fn two_dead_members_of_six_leave_the_others_ready_and_their_watches_name_one() {
+fn two_dead_members_of_six_leave_the_others_ready_and_a_watch_of_all_keys_ends_or_names_one() {
     let cluster = with_defaults(0, &[""; 6]);
-    let mut all = cluster.open(A, "/watch", "");
+    let mut all = cluster.open(A, "/watch?failover=1h", "");
+    let mut impatient = cluster.open(A, "/watch", "");
     cluster.world.kill(ip_of(4));
     cluster.world.run_for(NOTICE_TIME);
     assert!(!all.events(MOMENT).contains(&"unavailable".to_owned()) && all.waiting_for.is_none());
@@ -101,6 +102,7 @@ fn two_dead_members_of_six_leave_the_others_ready_and_their_watches_name_one() {
     assert!((0..4).all(|node| is_ready(&cluster, node)));
     assert!(!all.events(MOMENT).contains(&"unavailable".to_owned()));
     assert!(matches!(all.waiting_for.as_deref(), Some("n4:1" | "n5:1")), "{:?}", all.waiting_for);
+    assert_eq!(impatient.events(MOMENT), ["begin", "end", "unavailable"]);
 
     let mut outcomes = Vec::new();
     for key in 0..40 {

@@ -52,6 +52,6 @@ fn members_and_health_checks_connect_to_a_node_that_has_no_place_for_clients() {
     cluster.wait_for_health(A, "\"status\":\"ok\"");
     cluster.wait_for_health(B, "\"status\":\"ok\"");
     cluster.expect(B, "PUT /kv/k?w=3", "v", "200");
-    cluster.expect(A, "GET /kv/k", "", "503 close overloaded: this node has reached the limit of 16384");
+    cluster.expect(A, "GET /kv/k", "", "503 close overloaded: this node has reached the limit of 65536");
     assert!(cluster.logged(A, "connections per core"));
 }

@@ -1,13 +1,14 @@
 //! Tests of watches, and of reads that wait for a change (long polls).
 
 mod expiry;
+mod guarantees;
 mod resume;
 mod transactions;
 
 use serde_json::Value;
 
 use super::*;
-use crate::base::limits::{FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
+use crate::base::limits::{FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_BYTES, WATCH_HEARTBEAT};
 use crate::http::Method;
 use crate::rt::memory_pool::MemoryPool;
 
@@ -100,7 +101,7 @@ fn a_watch_sends_the_state_then_changes_and_can_resume() {
             cluster.set(key, value);
             assert_eq!(all.events(MOMENT), [format!("{key}={value}")]);
         }
-        assert!(all.events(WATCH_HEARTBEAT).is_empty());
+        assert!(all.events(WATCH_HEARTBEAT + 2 * MOMENT).is_empty());
         cluster.request(A, &post("/delete?key=p/a", ""));
         let resumed = format!("/watch?prefix=p/&after={}", all.next);
         assert_eq!(cluster.open(B, &resumed, "").events(MOMENT), ["-p/a"]);
@@ -242,7 +243,7 @@ fn a_long_poll_on_a_stale_replica_keeps_waiting() {
     cluster.lose_hints(A);
     cluster.boot(B);
     cluster.world.run_for(SETTLE_TIME);
-    assert_eq!(cluster.open(B, "/watch?key=k", "").events(MOMENT), ["begin", "k=old", "end"]);
+    assert_eq!(cluster.request(B, &get("/kv/k")), "200 old");
     assert_eq!(poll(&cluster, B, "k", &key.version), ("304".to_owned(), 5));
 }
 
@@ -273,8 +274,12 @@ pub(super) fn standalone() -> TestCluster {
 
 /// Starts a standalone node with one core, one shard and a request memory budget of `request_bytes`.
 fn standalone_with_memory(request_bytes: u64) -> TestCluster {
+    standalone_with_shards(request_bytes, 1)
+}
+
+fn standalone_with_shards(request_bytes: u64, shards: u16) -> TestCluster {
     let cluster = TestCluster::new(0);
-    cluster.setup(A).shards.set(1);
+    cluster.setup(A).shards.set(shards);
     cluster.wipe(A, 100);
     boot_standalone(&cluster, request_bytes);
     cluster
@@ -313,8 +318,9 @@ fn a_slow_watcher_uses_little_memory_and_catches_up_if_it_lags_too_far() {
 #[test]
 #[ignore = "long run"]
 fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
-    let cluster = standalone();
-    let mut all: Vec<_> = (0..WATCHES_PER_CORE_MAX).map(|_| cluster.open(A, "/watch", "")).collect();
+    const REQUEST_BYTES: usize = 4 << 20;
+    let cluster = standalone_with_memory(REQUEST_BYTES as u64);
+    let mut all: Vec<_> = (0..REQUEST_BYTES / 2 / WATCH_BYTES).map(|_| cluster.open(A, "/watch", "")).collect();
     cluster.world.run_for(MOMENT);
     assert!(cluster.request(A, &get("/watch")).starts_with("503 too many clients watch"));
     let mut other = cluster.open(A, "/watch", "Authorization: Bearer other\r\n");

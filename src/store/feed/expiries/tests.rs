@@ -54,7 +54,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
         (100..400).for_each(|step| write(&mut shard, step));
         let ranges = [keys("a", false), keys("a1", false), keys("b", false), keys("c7", true)];
         for range in &ranges {
-            assert_eq!(shard.index.subscribe(range, 0, Instant::default()), Some(0));
+            assert_eq!(shard.index.subscribe(range, 0, Instant::default()), 0);
         }
         let mut reported_ms = BTreeMap::new();
         for step in 400..3000 {
@@ -71,7 +71,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
             while let Some(key) = shard.index.take_expired() {
                 reported_ms.insert(key.to_vec(), shard.index.clock_ms);
             }
-            assert!(shard.index.bytes() <= bytes_max);
+            assert!(shard.index.expiry_bytes <= bytes_max / 4 * 3);
         }
         for (key, (_, expires_at_ms)) in &shard.rows {
             let name = String::from_utf8_lossy(key);
@@ -86,14 +86,36 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
 
 #[test]
 fn idle_ranges_are_dropped_early_when_memory_is_short() {
-    let mut index = ExpiryIndex::new(4 * 1000);
+    let mut index = ExpiryIndex::new(1200);
     let start = Instant::default();
-    let mut subscribe = |prefix, number, now| index.subscribe(&keys(prefix, false), number, now);
-    let numbers = ["a", "b", "c", "d"].map(|prefix| subscribe(prefix, 1, start));
-    assert_eq!(numbers, [Some(1), Some(1), Some(1), None]);
+    let numbers = [("a", 1), ("b", 2), ("c", 3)].map(|(prefix, at)| index.subscribe(&keys(prefix, false), at, start));
+    assert_eq!(numbers, [1, 2, 3]);
     let later = start + FEED_LINGER_LOW_MEMORY;
-    assert_eq!(subscribe("a", 2, later), Some(1));
+    assert_eq!(index.subscribe(&keys("a", false), 4, later), 1);
     assert!(index.drop_idle_ranges(later));
-    let numbers = ["a", "b", "d"].map(|prefix| index.subscribe(&keys(prefix, false), 3, later));
-    assert_eq!(numbers, [Some(1), Some(3), Some(3)]);
+    assert_eq!(["a", "b"].map(|prefix| index.subscribe(&keys(prefix, false), 5, later)), [1, 5]);
+}
+
+#[test]
+fn a_follower_hears_of_its_ranges_or_of_all_keys_until_it_is_silent() {
+    let mut index = ExpiryIndex::new(800);
+    let start = Instant::default();
+    let followers_of = |index: &ExpiryIndex, key: &str| {
+        let mut followers = BTreeSet::new();
+        index.visit_followers(key.as_bytes(), |id| followers.extend([id]));
+        Vec::from_iter(followers)
+    };
+    for (ids, prefix) in [((1, 1), "a"), ((1, 2), "a"), ((1, 3), "b"), ((2, 1), "no memory")] {
+        assert!(index.renew_follower(ids.0, true, start));
+        index.follow(ids, &keys(prefix, false), 0, start);
+    }
+    index.unfollow((1, 1), &keys("a", false));
+    index.unfollow((1, 3), &keys("b", false));
+    assert_eq!(["a1", "b1"].map(|key| followers_of(&index, key)), [vec![1, 2], vec![2]]);
+
+    let later = start + FOLLOWER_TIMEOUT;
+    assert!(index.renew_follower(1, false, later));
+    index.drop_idle_ranges(later);
+    assert!(!index.renew_follower(2, false, later));
+    assert_eq!(followers_of(&index, "a1"), [1]);
 }

@@ -14,7 +14,15 @@ fn row<'a>(key: &'a str, value: &'a str) -> Row<'a> {
 }
 
 fn new_scan([from, to]: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16, direction: Direction) -> ScanMerge {
-    let query = ScanQuery { from, to, direction, rows_max, writer: RowFormat::Object.writer(), listing: None };
+    let query = ScanQuery {
+        from,
+        to,
+        direction,
+        rows_max,
+        writer: RowFormat::Object.writer(),
+        listing: None,
+        expired_by_ms: 0,
+    };
     ScanMerge::new(Partitioner::UNGROUPED, query, ScanSources::standalone(shards, None), 0)
 }
 

@@ -4,8 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::*;
-use crate::base::limits::WATCH_TOKEN_BYTES_MAX;
+use crate::base::bugs::{self, Bug};
+use crate::base::changefeed::WatchedKeys;
 use crate::base::test_size::sized;
+use crate::node::watch::resume_token::checksum;
 
 /// Long enough for a position to pass all earlier writes, and for members to connect.
 const REST: Duration = Duration::from_secs(5);
@@ -19,11 +21,12 @@ impl TestCluster {
         format!("/watch?prefix=p&after={}", stream.next)
     }
 
-    /// Returns the sorted changes of a resumed stream, or the reason why it sends the state.
+    /// Returns the distinct changes of a resumed stream, or the reason why it sends the state.
     fn resumed(&self, node: u16, target: &str) -> Vec<String> {
         let mut stream = self.open(node, target, "");
         let mut events = stream.events(REST);
         events.sort();
+        events.dedup();
         stream.reason.map_or(events, |reason| vec![reason])
     }
 
@@ -88,7 +91,7 @@ fn only_the_changes_are_sent_through_any_node_after_crashes_compactions_and_a_da
 fn a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table() {
     let cluster = TestCluster::running(0);
     cluster.set("p/early?w=3", "1");
-    cluster.stop(B);
+    [B, C].into_iter().for_each(|node| cluster.stop(node));
     cluster.set("p/late", "1");
     cluster.stop(A);
     cluster.boot(B);
@@ -144,6 +147,24 @@ fn an_unseen_purge_sends_the_state_even_if_the_file_has_missed_it() {
         cluster.world.disk(ip_of(A)).write("/data/shards/0000/REPAIR".as_ref(), file.as_bytes());
         cluster.crash_and_boot_alone();
         assert_eq!(cluster.resumed(A, &target), ["unknown_position"]);
+    }
+}
+
+/// Random runs seldom show these, because the other replicas name the key that one has left out.
+#[test]
+#[ignore = "long run"]
+fn each_bug_of_a_catch_up_is_caught() {
+    let tests: [(Bug, fn()); 4] = [
+        (Bug::LateArrivalIgnored, a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table),
+        (Bug::LateArrivalLostInCrash, a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table),
+        (Bug::CompactedExpirySkipped, a_catch_up_has_large_values_and_expiries_of_any_age),
+        (Bug::PurgeIgnoredByWatch, an_unseen_purge_sends_the_state_even_if_the_file_has_missed_it),
+    ];
+    for (bug, test) in tests {
+        bugs::inject(Some(bug));
+        let outcome = std::panic::catch_unwind(test);
+        bugs::inject(None);
+        assert!(outcome.is_err(), "{bug:?} goes unnoticed");
     }
 }
 
@@ -262,39 +283,53 @@ fn a_node_whose_clock_is_slightly_behind_accepts_the_token() {
     cluster.world.run_for(Duration::from_millis(100));
     let mut stream = cluster.open(A, "/watch", "");
     assert_eq!(stream.events(MOMENT / 2), ["begin", "end"]);
-    assert_eq!(cluster.resumed(B, &format!("/watch?after={}", stream.next)), [""; 0]);
+    // The other replicas report the expiry later.
+    assert_eq!(cluster.resumed(B, &format!("/watch?after={}", stream.next)), ["-p"]);
 }
 
 #[test]
-fn failover_waits_for_a_member_until_its_time_is_up() {
-    let cluster = TestCluster::running(0);
-    cluster.set("p/a?w=3", "1");
-    let target = cluster.resuming_target(B);
-    let mut running = cluster.open(A, &format!("{target}&failover=1m"), "");
-    assert_eq!(running.events(MOMENT), [""; 0]);
-    cluster.stop(B);
-    cluster.set("p/b", "2");
-    assert_eq!(cluster.resumed(C, &target), ["other_replica"]);
-    assert_eq!(running.events(MOMENT), [""; 0]);
-    let mut resumed = cluster.open(C, &format!("/watch?prefix=p&failover=1m&after={}", running.next), "");
-    assert_eq!(resumed.events(MOMENT), [""; 0]);
-    cluster.boot(B);
-    for stream in [&mut running, &mut resumed] {
-        assert_eq!(stream.waiting_for.as_deref(), Some("b:1"));
-        let mut events = stream.events(2 * REST);
-        events.dedup();
-        assert_eq!((events, &stream.waiting_for), (vec!["p/b=2".to_owned()], &None));
+fn a_rolling_restart_costs_neither_an_open_nor_a_resumed_stream_its_state() {
+    let cluster = with_majorities(0).started();
+    cluster.stop(C);
+    let mut target = cluster.resuming_target(A);
+    let mut open = cluster.open(A, &target, "");
+    cluster.boot(C);
+    assert_eq!(open.events(2 * REST), [""; 0]);
+    for node in [B, C, A] {
+        target = format!("/watch?prefix=p&after={}", open.next);
+        cluster.stop(node);
+        let through = if node == A { B } else { A };
+        assert_eq!(cluster.request(through, &put(&format!("p{node}"), "1")), "200 OK");
+        let line = format!("p{node}=1");
+        assert!(cluster.resumed(through, &target).contains(&line));
+        assert!(node == A || open.events(MOMENT).contains(&line));
+        cluster.boot(node);
+        assert!(!open.events(3 * REST).contains(&"begin".to_owned()));
     }
-    cluster.world.kill(ip_of(B));
-    assert_eq!(running.events(Duration::from_secs(58)), [""; 0]);
-    assert_eq!((running.events(REST).len(), running.reason.as_deref()), (4, Some("other_replica")));
+}
+
+#[test]
+fn failover_waits_for_a_quorum_until_its_time_is_up() {
+    let cluster = with_majorities(0).started();
+    let mut stream = cluster.open(A, &format!("{}&failover=1m", cluster.resuming_target(A)), "");
+    assert_eq!(stream.events(MOMENT), [""; 0]);
+    cluster.cut(|node| node == A);
+    assert_eq!(cluster.request(B, &put("p", "1")), "200 OK");
+    assert_eq!((stream.events(2 * REST).len(), stream.waiting_for.as_deref()), (0, Some("b:1")));
+    cluster.world.heal();
+    let mut events = stream.events(2 * REST);
+    events.dedup();
+    assert_eq!((events, &stream.waiting_for), (vec!["p=1".to_owned()], &None));
+    cluster.cut(|node| node == A);
+    assert_eq!(stream.events(Duration::from_secs(58)), [""; 0]);
+    assert_eq!(stream.events(2 * REST), ["unavailable"]);
 }
 
 #[test]
 #[ignore = "long run"]
-fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
+fn a_replica_that_is_slow_full_or_in_another_zone_costs_no_state_and_no_change() {
     for flaw in ["slow", "full", "zone"] {
-        let mut cluster = TestCluster::new(0);
+        let mut cluster = with_majorities(0);
         for (member, zone) in cluster.identities.iter_mut().zip(["x", if flaw == "zone" { "y" } else { "x" }, "x"]) {
             member.zone = zone.to_owned();
         }
@@ -306,48 +341,23 @@ fn only_failover_stays_with_a_replica_that_is_slow_full_or_in_another_zone() {
             _ => {}
         }
         cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(cluster.resumed(A, &format!("{target}&failover=1m")), [""; 0], "{flaw}");
-        assert_eq!(cluster.resumed(A, &target), ["other_replica"], "{flaw}");
+        let mut streams = [A, B].map(|node| cluster.open(node, &target, ""));
+        cluster.world.run_for(REST);
+        cluster.set("p", "new");
+        for stream in &mut streams {
+            assert_eq!(stream.events(2 * MOMENT), ["p=new"], "{flaw}");
+        }
     }
 }
 
 #[test]
 #[ignore = "long run"]
-fn a_stream_names_a_full_replica_and_leaves_it_after_the_failover_time() {
-    let cluster = TestCluster::running(0);
-    let target = cluster.resuming_target(B);
-    cluster.world.disk(ip_of(B)).set_capacity(0);
-    cluster.world.run_for(SETTLE_TIME);
-    cluster.set("p?w=2", "new");
-    for node in [A, B] {
-        let mut stream = cluster.open(node, &format!("{target}&failover=5s"), "");
-        assert_eq!((stream.events(MOMENT).len(), stream.waiting_for.as_deref()), (0, Some("b:1")));
-        assert_eq!(stream.events(3 * REST), ["begin", "p=new", "end"]);
-        assert_eq!(stream.waiting_for, None);
-    }
-
-    // If all replicas are full, a stream stays with one of them.
-    cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).set_capacity(0));
-    cluster.world.run_for(SETTLE_TIME);
-    let mut stream = cluster.open(B, "/watch?prefix=q", "");
-    assert_eq!(stream.events(SETTLE_TIME), ["begin", "end"]);
-    assert!(stream.waiting_for.is_some());
-    cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).heal());
-    assert_eq!((stream.events(SETTLE_TIME).len(), stream.waiting_for), (0, None));
-}
-
-#[test]
-fn a_token_of_too_many_shards_has_the_short_form() {
-    let cluster = TestCluster::new(0);
-    cluster.setup(A).shards.set(100);
-    cluster.wipe(A, 100);
-    cluster.crash_and_boot_alone();
-    let target = cluster.resuming_target(A);
-    assert!(target.contains("after=1") && target.len() < WATCH_TOKEN_BYTES_MAX, "{target}");
+fn a_node_with_more_shards_than_a_token_can_name_has_watches() {
+    let cluster = standalone_with_shards(MemoryPool::default().size(), 600);
+    let mut stream = cluster.open(A, "/watch", "");
+    assert_eq!(stream.events(REST), ["begin", "end"]);
     cluster.set("p", "1");
-    assert_eq!(cluster.resumed(A, &target), ["p=1"]);
-    cluster.crash_and_boot_alone();
-    assert_eq!(cluster.resumed(A, &target), ["no_position"]);
+    assert_eq!((stream.events(REST), stream.next.as_str()), (vec!["p=1".to_owned()], "0"));
 }
 
 #[test]
@@ -358,15 +368,15 @@ fn an_altered_token_never_shows_other_keys() {
         cluster.set(key, "1");
     }
     cluster.crash_and_boot_alone();
-    let (path, token) = target.split_once("after=3").unwrap();
+    let (path, token) = target.split_once("after=4").unwrap();
     let token = URL_SAFE_NO_PAD.decode(token).unwrap();
     let (content, _checksum) = token.split_last_chunk::<4>().unwrap();
     for at in 0..content.len() {
         for byte in [0, 0x7f, 0xff] {
             let mut forged = content.to_vec();
             forged[at] = byte;
-            forged.extend(crc32fast::hash(&forged).to_le_bytes());
-            let altered = format!("{path}after=3{}", URL_SAFE_NO_PAD.encode(forged));
+            forged.extend(checksum(&WatchedKeys { prefix: (*b"p").into(), exact: false }, &forged));
+            let altered = format!("{path}after=4{}", URL_SAFE_NO_PAD.encode(forged));
             for event in cluster.open(A, &altered, "").events(MOMENT) {
                 assert!(["begin", "p=1", "end"].contains(&event.as_str()), "{altered}: {event}");
             }

@@ -112,6 +112,7 @@ impl Replicas {
             rows_max: query.limit,
             writer,
             listing: Some(Box::new(Listing::new(delimiter, prefix_writer))),
+            expired_by_ms: 0,
         };
         let mut scan = ScanMerge::new(Partitioner::UNGROUPED, scan_query, self.sources(), 0);
         scan.set_isolation(Isolation::of_present(self.rng.bool()));
