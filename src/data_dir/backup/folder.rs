@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::label::{BackupLabel, FORMAT, LABEL, RecordedReplication};
+use super::label::{BackupLabel, FORMAT, LABEL, RecordedReplication, SINGLE_NODE_FORMAT};
 use super::{BackupName, FOLDER};
 use crate::base::checksummed;
 use crate::base::limits::BACKUPS_MAX;
@@ -171,7 +171,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Res
         files.push(((*name).to_owned(), content.len() as u64));
     }
     let label = BackupLabel {
-        format: FORMAT,
+        format: if plan.member.is_some() { FORMAT } else { SINGLE_NODE_FORMAT },
         name: plan.name.0.clone(),
         member: plan.member.clone(),
         replication: plan.replication,

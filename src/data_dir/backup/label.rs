@@ -15,8 +15,10 @@ use crate::rt::blocking_fs;
 
 /// The file that describes a backup.
 pub(crate) const LABEL: &str = "BACKUP";
-/// The newest format of `BACKUP`.
-pub(super) const FORMAT: u32 = 1;
+/// The newest format of `BACKUP`, which a member's backup has. Release 0.18.0 would take that for a single node's.
+pub(super) const FORMAT: u32 = 2;
+/// The format of `BACKUP` in a backup of a single node. It has the same layout.
+pub(super) const SINGLE_NODE_FORMAT: u32 = 1;
 
 /// The content of `BACKUP`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
