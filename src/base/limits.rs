@@ -418,8 +418,8 @@ pub(crate) const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The maximum length of the body of `POST /cluster`, which may name the maximum number of members several times. A
 /// longer body gets 413.
 pub(crate) const CHANGE_REQUEST_BYTES_MAX: usize = 256 << 10;
-/// The maximum length of a membership RPC request or response. It fits three epochs, each with two configurations of the
-/// maximum size.
+/// The maximum length of a membership RPC request or response. It fits three epochs, each with two configurations of
+/// the maximum size.
 pub(crate) const EPOCH_RPC_BYTES_MAX: usize = 3 << 20;
 /// The maximum number of members in a cluster.
 pub(crate) const MEMBERS_MAX: usize = 256;

@@ -58,8 +58,8 @@ pub(crate) const START_EMPTY: &str =
     "keep its directory and, only if the other members serve without it, start it with a new, empty -dir";
 
 /// The advice if too few members are left to vote.
-pub(crate) const REFORM: &str = "keep all directories, and start all nodes that are left with -reform and a -peers \
-    that names only them, which gives up the writes that only the others have";
+pub(crate) const REFORM: &str = "keep all directories, and start all nodes that are left, empty ones too, with \
+    -reform and a -peers that names only them, which gives up the writes that only the others have";
 
 /// Returns the command that takes members back with the other directories that they have now.
 pub(crate) fn replace_command(names: &[&str], has_rows: bool) -> String {

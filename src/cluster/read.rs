@@ -26,7 +26,7 @@
 //! - With R = 1, the read always waits for the local replica, which has the writes that were made through this node. If
 //!   there is no local replica, or it has failed, an absence on one replica is not the answer while another replica may
 //!   still return the row.
-//! - A bootstrapping replica ([`crate::cluster::bootstrap`]) does not count towards R. A bootstrapping local replica is
+//! - A bootstrapping replica, which still lacks rows, does not count towards R. A bootstrapping local replica is
 //!   still asked, and asked first, because a recent write through this node may not be anywhere else. Its row is
 //!   compared with the others, but an absence there proves nothing. With R = 1 and no other replica to ask, its row is
 //!   the answer, but its absence is not.

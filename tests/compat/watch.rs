@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
+use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -24,13 +25,17 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
     let Some(program) = previous_release() else { return };
     let dir = scratch();
     let ports = ports::<2>();
-    let old = command_of(program, dir.path());
-    let [new, old] = [(command(dir.path()), ports[0]), (old, ports[1])].map(|(mut run, port)| {
+    let start = |mut run: Command, port: u16| {
         let cwd = dir.path().join(port.to_string());
-        std::fs::create_dir(&cwd).unwrap();
+        std::fs::create_dir_all(&cwd).unwrap();
         run.current_dir(&cwd).env("CLUSTER_REPLICATION_FACTOR", "1");
         Node::try_run(run, &cwd, port, &["-cores", "1", "-peers", &peer_list(&ports)]).unwrap()
-    });
+    };
+    let [upgraded, old] = ports.map(|port| start(command_of(&program, dir.path()), port));
+    wait_for_health(&upgraded, 200, "ok");
+    wait_for_health(&old, 200, "ok");
+    upgraded.stop();
+    let new = start(command(dir.path()), ports[0]);
     wait_for_health(&new, 200, "ok");
     wait_for_health(&old, 200, "ok");
     let keys: BTreeSet<_> = (0..20).map(|key| key.to_string()).collect();

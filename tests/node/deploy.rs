@@ -41,6 +41,10 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     let start = |dir: &Path, port| Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts");
     let node = start(dir.path(), ports[0]);
     let _peer = start(other_dir.path(), ports[1]);
+    let third_dir = scratch();
+    let third = start(third_dir.path(), ports[2]);
+    crate::three_nodes::wait_for_health(&node, 200, "ok");
+    third.kill();
     let since = Instant::now();
     let page = loop {
         let page = node.connect().get("/metrics?format=prometheus");

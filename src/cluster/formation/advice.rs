@@ -55,7 +55,11 @@ pub(super) fn other_settings(own: Node<'_>, other: Node<'_>) -> Refusal {
     let fields = |node: Node<'_>| node.start.settings.topology().map(|list| list.fields()).unwrap_or_default();
     let why =
         format!("{} has another list of members, {}, and this node has {}", other.name, fields(other), fields(own));
-    refusal(RefusalKind::OtherMembers, why, "correct -peers, N, the zones and the virtual nodes, and restart")
+    let mut remedy = "correct -peers, N, the zones and the virtual nodes, and restart".to_owned();
+    if other.start.backup.is_some() {
+        remedy += "; if only some restored members have new addresses, start all nodes with -reform";
+    }
+    refusal(RefusalKind::OtherMembers, why, remedy)
 }
 
 /// The advice for a node that would found a cluster, although `member` belongs to the one with this epoch.

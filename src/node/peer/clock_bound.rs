@@ -29,7 +29,8 @@
 //! other members. They start ahead only if the wall clock was set back so far that the wait would be long.
 //!
 //! The generation counter of `peer::rollback_guard` is stored in the same file, because that file is written
-//! all the time anyway, and so are the counters of the other members. So is the time of a start with an empty directory, until the first bound replaces it.
+//! all the time anyway, and so are the counters of the other members. So is the time of a start with an empty
+//! directory, until the first bound replaces it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

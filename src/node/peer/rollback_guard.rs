@@ -12,9 +12,10 @@
 //! No generation is sent before it is durable, so a peer that has seen a later one has seen a later state of this
 //! directory.
 //!
-//! A new cluster forgets all generations, so snapshots of all members serve again after `-reform`. A detected rollback is recorded in `CLOCK`. Without that file, the node
-//! begins a new sequence of generations that no peer knows, so an operator can delete it to make a rolled-back
-//! directory serve anyway.
+//! A new cluster forgets all generations, so snapshots of all members serve again after `-reform`.
+//!
+//! A detected rollback is recorded in `CLOCK`. Without that file, the node begins a new sequence of generations that no
+//! peer knows, so an operator can delete it to make a rolled-back directory serve anyway.
 //!
 //! A directory is also unusable if it is outdated: a peer says in its handshake that it has purged tombstones which the
 //! directory has never received (`peer::purging`).

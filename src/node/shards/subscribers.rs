@@ -140,7 +140,8 @@ impl Shards {
             return self.reply_soon(reply_to, Reply::Changes(Err(self.not_open_failure(request.shard))));
         };
         let adds_ranges = request.follower.as_ref().is_some_and(|update| !update.added.is_empty());
-        let clock_ms = Some(self.feed_of(&store).subscribe(request, now)).filter(|_| request.subscribes);
+        let feed_clock_ms = self.feed_of(&store).subscribe(request, now);
+        let clock_ms = request.subscribes.then_some(feed_clock_ms);
         if clock_ms.is_some() && request.durable.is_some() {
             store.feed.mark_if_due(&store);
         }

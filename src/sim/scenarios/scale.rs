@@ -52,6 +52,7 @@ impl ScaleCluster {
             secret: false,
             timeout: TIMEOUT,
             repair_every: None,
+            changes: None,
             ..Plan::draw(0, nodes)
         };
         plan.options.memtable_bytes = 1 << 20;

@@ -96,7 +96,7 @@ impl History {
         };
         let fingerprint = index.runs.last().map(|(times, _)| times.windows);
         let retention = Retention::of_unknown_windows(&index.since, fingerprint, settings);
-        Ok(StoredWindows { last_expiry_ms: index.since.max_finite(), retention, ..StoredWindows::default() })
+        Ok(StoredWindows { last_expiry_ms: index.since.max_finite(), retention })
     }
 
     async fn read_or_empty(&self, name: &str) -> Result<Vec<u8>, FileError> {

@@ -6,7 +6,7 @@ use super::{Machines, THREE};
 use crate::process::{command, output};
 use crate::three_nodes::{get, wait_for_health, wait_until};
 
-const REFORM: &str = "start all nodes that are left with -reform and a -peers that names only them";
+const REFORM: &str = "start all nodes that are left, empty ones too, with -reform and a -peers that names only them";
 
 /// Backs up three members, loses all, restores `restored`, and starts all three. Returns their rows too.
 fn restore_some(restored: &[usize]) -> (Machines, String) {

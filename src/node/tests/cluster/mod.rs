@@ -137,7 +137,7 @@ fn a_member_with_a_new_disk_is_refused_until_it_has_replaced_the_old_one() {
     }
 }
 
-/// With N = 1, no other member has the rows of the lost disk. Until the operator gives them up, they are not "not found".
+/// With N = 1, no other member has the rows of a lost disk. Reads of them fail until the operator gives them up.
 #[test]
 fn a_new_disk_causes_no_false_not_found() {
     for seed in seeds(4) {

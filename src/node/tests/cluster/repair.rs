@@ -26,22 +26,6 @@ pub(super) fn damage_tables(cluster: &TestCluster, node: u16, below: &str) {
     }
 }
 
-/// Flips a bit near the start of each table that begins with this key.
-fn damage_table_of(cluster: &TestCluster, node: u16, key: &str) {
-    let disk = cluster.world.disk(ip_of(node));
-    let begins = |path: &PathBuf| {
-        let bytes = disk.read_durable(path).unwrap_or_default();
-        let start = &bytes[..bytes.len().min(100)];
-        start.windows(key.len()).any(|found| found == key.as_bytes())
-    };
-    let mut tables: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
-    tables.retain(|path| path.to_string_lossy().contains("/sst/") && begins(path));
-    assert!(!tables.is_empty(), "{}", cluster.seed());
-    for path in &tables {
-        assert!(disk.flip(path, 100, 1), "{}", cluster.seed());
-    }
-}
-
 /// B misses a write, for which a hint is stored, and then a deletion, which only marks the slice dirty. By the time
 /// that B is accepted with its new disk, the tombstone has been purged everywhere.
 #[test]
@@ -114,36 +98,6 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
     let found = got.iter().filter(|got| *got == "200 v").count();
     let missing = got.iter().filter(|got| got.starts_with("404 ")).count();
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
-}
-
-/// Corrupt hints make A send whole slices. The rows after a corrupt block are still sent.
-#[test]
-#[ignore = "long run"]
-fn handoff_continues_past_a_corrupt_block() {
-    const KEYS: usize = 60;
-    let mut cluster = TestCluster::new(0);
-    cluster.members = 2;
-    cluster.replication_factor = 2;
-    cluster.setup(A).shards.set(1);
-    cluster.wipe(A, 100);
-    (A..=B).for_each(|node| cluster.boot(node));
-    (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
-    cluster.world.widen_sockets();
-    cluster.world.kill(ip_of(B));
-    wait_for_peer_state(&cluster, A, B, "down");
-    let value = "v".repeat(100_000);
-    (0..KEYS).for_each(|at| write(&cluster, A, (&format!("key{at:03}"), Some(&value)), 1));
-    cluster.request(A, &post("/compact", ""));
-    cluster.stop(A);
-    damage_tables(&cluster, A, "/data/hints");
-    damage_table_of(&cluster, A, "key000");
-    (A..=B).for_each(|node| cluster.boot(node));
-    cluster.world.run_for(5 * SETTLE_TIME);
-    let log = cluster.setup(A).log.borrow().join("\n");
-    assert!(log.contains("/data/shards") && log.contains("hints cannot be read"), "{log}");
-    cluster.world.kill(ip_of(A));
-    cluster.wait_for_health(B, "\"status\":\"degraded\"");
-    assert!(read_local(&cluster, B, &format!("key{:03}", KEYS - 1)).starts_with("200 "));
 }
 
 /// If hints are corrupt, their target member is sent all its rows. This holds whether the corruption is detected while

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::base::budget::Budget;
 use crate::base::limits::MEMORY_BYTES_MIN;
+use crate::base::limits::WATCH_QUEUE_BYTES_MAX;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -111,7 +112,8 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
     }
     assert_eq!(expiries.len(), 0);
     let share = budget.request_bytes() / 8;
-    assert!((share / 2..share).contains(&held_max), "{held_max} of {share}");
+    // The metric also counts the lines that wait in the queue of the stream.
+    assert!((share / 2..share + WATCH_QUEUE_BYTES_MAX as u64).contains(&held_max), "{held_max} of {share}");
 }
 
 #[test]

@@ -95,7 +95,10 @@ fn a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table() {
     cluster.set("p/late", "1");
     cluster.stop(A);
     cluster.boot(B);
-    assert_eq!(cluster.request(B, &put("other", "1")), "200 OK");
+    // A row is late only in a shard that has a newer one.
+    for key in 0..20 {
+        assert_eq!(cluster.request(B, &put(&format!("other{key}"), "1")), "200 OK");
+    }
     let target = cluster.resuming_target(B);
     cluster.crash_and_boot_all();
     cluster.world.run_for(SETTLE_TIME);
@@ -160,12 +163,13 @@ fn each_bug_of_a_catch_up_is_caught() {
         (Bug::CompactedExpirySkipped, a_catch_up_has_large_values_and_expiries_of_any_age),
         (Bug::PurgeIgnoredByWatch, an_unseen_purge_sends_the_state_even_if_the_file_has_missed_it),
     ];
+    let mut unnoticed = Vec::new();
     for (bug, test) in tests {
         bugs::inject(Some(bug));
-        let outcome = std::panic::catch_unwind(test);
+        unnoticed.extend(std::panic::catch_unwind(test).is_ok().then_some(bug));
         bugs::inject(None);
-        assert!(outcome.is_err(), "{bug:?} goes unnoticed");
     }
+    assert_eq!(unnoticed, []);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The operator reads the refusals, and does what they say. The operator also knows the right list of members, and which
-//! machines are gone.
+//! The operator reads the refusals, and does what they say. The operator also knows the right list of members, and
+//! which machines are gone.
 
 use std::time::Duration;
 
