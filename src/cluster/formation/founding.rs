@@ -79,6 +79,7 @@ impl Survey<'_> {
             [] => Ok(first_epoch(list, FORM)),
             [_] if are_single_nodes && nodes.len() == 1 => Ok(first_epoch(list, FORM)),
             [single] if are_single_nodes => Ok(growth(list, single)),
+            _ if bugs::is_active(Bug::EmptyMembersCount) => Ok(first_epoch(list, FORM)),
             _ => forced(list, nodes),
         }
     }

@@ -53,7 +53,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
     for message in samples::all().into_iter().chain(samples::without_golden_bytes()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
-        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2c | 0x7f);
+        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2e | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }

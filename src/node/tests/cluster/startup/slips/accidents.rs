@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::model::Model;
 use super::{N, Operator, VIRTUAL_NODES, topology};
 use crate::base::checksummed;
+use crate::cluster::standing::DOWN_AFTER;
 use crate::node::tests::client::post;
 use crate::node::tests::cluster::membership::Files;
 
@@ -17,23 +18,59 @@ const TYPO: &str = "x:1";
 const OLD_COPY_AGE: Duration = Duration::from_secs(2);
 const BACKUP_DIR: &str = "/data/backups/b";
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Accident {
+    NoPeers,
+    EditedLists,
+    NeedlessReform,
+    LostDisks,
+    LostMachines,
+    Move,
+    OldCopies,
+    Restore,
+}
+
+impl Accident {
+    /// All accidents. Those with more cases appear more often.
+    pub(super) const MIX: [Accident; 14] = {
+        use Accident::{EditedLists, LostDisks, LostMachines, Move, NeedlessReform, NoPeers, OldCopies, Restore};
+        [
+            Restore,
+            Restore,
+            Restore,
+            OldCopies,
+            OldCopies,
+            NoPeers,
+            EditedLists,
+            LostDisks,
+            LostDisks,
+            Move,
+            Move,
+            LostMachines,
+            LostMachines,
+            NeedlessReform,
+        ]
+    };
+}
+
 impl Operator {
-    pub(super) fn have_accident(&mut self) -> Result<(), String> {
+    pub(super) fn have_accident(&mut self, accident: Accident) -> Result<(), String> {
+        // These two first copy the directories.
+        if accident != Accident::Restore && accident != Accident::OldCopies {
+            self.maybe_change_ring()?;
+        }
         let slipping = self.some_members();
-        match self.rng.u8(..14) {
-            0..=2 => return self.restore(),
-            3 | 4 => return self.put_old_copies_back(),
-            kind => {
-                self.maybe_change_ring()?;
-                match kind {
-                    5 => slipping.iter().for_each(|node| self.settings[usize::from(*node)].list = None),
-                    6 => self.edit_lists(&slipping),
-                    7 | 8 => self.empty(&slipping),
-                    9 | 10 => return self.move_all(),
-                    11 | 12 => return self.lose_machines(&slipping),
-                    _ => slipping.iter().for_each(|node| self.settings[usize::from(*node)].reforms = true),
-                }
+        match accident {
+            Accident::NoPeers => slipping.iter().for_each(|node| self.settings[usize::from(*node)].list = None),
+            Accident::EditedLists => self.edit_lists(&slipping),
+            Accident::NeedlessReform => {
+                slipping.iter().for_each(|node| self.settings[usize::from(*node)].reforms = true)
             }
+            Accident::LostDisks => self.empty(&slipping),
+            Accident::LostMachines => return self.lose_machines(&slipping),
+            Accident::Move => return self.move_all(),
+            Accident::OldCopies => return self.put_old_copies_back(),
+            Accident::Restore => return self.restore(),
         }
         self.restart_at_least(&slipping)
     }
@@ -141,7 +178,16 @@ impl Operator {
         let nodes = self.put_back(&copies);
         self.note(format!("{nodes:?} are put back to old copies"));
         self.lost.extend(&nodes);
-        self.restart_at_least(&nodes)
+        if self.rng.bool() {
+            return self.restart_at_least(&nodes);
+        }
+        // At first, the old copies meet only each other.
+        let others = self.members_except(&nodes);
+        self.stop(&others);
+        self.restart(nodes)?;
+        self.cluster.world.run_for(2 * DOWN_AFTER);
+        self.use_all()?;
+        self.restart(others)
     }
 
     /// Backs up all members, and later restores some or all. The others keep their directories, or start empty.

@@ -11,6 +11,7 @@ mod model;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use self::accidents::Accident;
 use self::model::Model;
 use crate::base::bugs::{self, Bug};
 use crate::base::consistency::ConsistencyLevel;
@@ -97,9 +98,9 @@ impl Settings {
 }
 
 impl Operator {
-    fn new(seed: u64) -> Operator {
+    fn new(seed: u64, sizes: &[u16]) -> Operator {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let count = [3, 3, 4, 5, MEMBERS_MAX][rng.usize(..5)];
+        let count = sizes[rng.usize(..sizes.len())];
         let list = topology((0..count).map(|node| name(node, 1)), N, VIRTUAL_NODES);
         let mut cluster = TestCluster::of(seed, list.members().to_vec(), rng.u16(1..=2));
         cluster.quorum = 2;
@@ -117,7 +118,7 @@ impl Operator {
         }
     }
 
-    fn run(&mut self) -> Result<(), String> {
+    fn run(&mut self, accidents: &[Accident]) -> Result<(), String> {
         self.form()?;
         self.follow_advice()?;
         for _ in 0..ACCIDENTS_PER_SEED {
@@ -125,7 +126,8 @@ impl Operator {
                 break;
             }
             self.write_to_all()?;
-            self.have_accident()?;
+            let accident = accidents[self.rng.usize(..accidents.len())];
+            self.have_accident(accident)?;
             self.follow_advice()?;
         }
         Ok(())
@@ -244,33 +246,40 @@ impl Operator {
     }
 }
 
-fn run(seed: u64) -> Result<(), String> {
-    let mut operator = Operator::new(seed);
-    operator.run().map_err(|why| format!("SEED={seed}: {why}\n{}", operator.describe()))
+/// Simulates a cluster with one of these numbers of members, and draws its accidents from those given.
+fn run(seed: u64, sizes: &[u16], accidents: &[Accident]) -> Result<(), String> {
+    let mut operator = Operator::new(seed, sizes);
+    operator.run(accidents).map_err(|why| format!("SEED={seed}: {why}\n{}", operator.describe()))
 }
 
 #[test]
 fn accidents_cause_no_wrong_answer_and_the_advice_cures_them() {
-    let failures: Vec<String> = sim_seeds(60).filter_map(|seed| run(seed).err()).collect();
+    let run_seed = |seed| run(seed, &[3, 3, 4, 5, MEMBERS_MAX], &Accident::MIX);
+    let failures: Vec<String> = sim_seeds(60).filter_map(|seed| run_seed(seed).err()).collect();
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n\n"));
 }
 
 #[test]
 #[ignore = "long run"]
 fn each_missing_check_of_a_start_is_caught() {
-    use Bug::{EmptyMembersCount, ForcedEpochServes, GenerationsForgotten, MemberRunsAlone, MinorityServes};
-    for bug in [
-        MemberRunsAlone,
-        EmptyMembersCount,
-        ForcedEpochServes,
-        Bug::OnlyReplicasSend,
-        GenerationsForgotten,
-        MinorityServes,
+    let mut unnoticed = Vec::new();
+    for (bug, accident) in [
+        (Bug::MemberRunsAlone, Accident::NoPeers),
+        (Bug::EmptyMembersCount, Accident::Restore),
+        (Bug::ForcedEpochServes, Accident::LostDisks),
+        (Bug::OnlyReplicasSend, Accident::LostDisks),
+        (Bug::GenerationsForgotten, Accident::OldCopies),
+        (Bug::MinorityServes, Accident::OldCopies),
     ] {
+        let run_seed = |seed| run(seed, &[5, MEMBERS_MAX], &[accident]);
         bugs::inject(Some(bug));
-        let caught = (0..1000).find(|seed| run(*seed).is_err_and(|why| why.contains(model::WRONG_ANSWER)));
+        let caught = (0..100).find(|seed| run_seed(*seed).is_err_and(|why| why.contains(model::WRONG_ANSWER)));
         bugs::inject(None);
         eprintln!("{bug:?} is caught by seed {caught:?}");
-        assert_eq!(run(caught.unwrap_or_else(|| panic!("no seed shows {bug:?}"))), Ok(()));
+        match caught {
+            Some(seed) => assert_eq!(run_seed(seed), Ok(())),
+            None => unnoticed.push(bug),
+        }
     }
+    assert_eq!(unnoticed, []);
 }
