@@ -18,9 +18,9 @@ groups:
             {{ with $labels.instance }}{{ . }} does not answer{{ else }}members have vanished from the targets;
             kvstore cluster shows which{{ end }}
 
-      # A member that is being removed is not ready on purpose, for as long as it hands over its rows.
+      # A member that is being removed or filled is not ready on purpose, for as long as its rows move.
       - alert: KvstoreNotReady
-        expr: kvstore_ready == 0 unless kvstore_leaving == 1
+        expr: kvstore_ready == 0 unless kvstore_leaving == 1 unless kvstore_filling == 1
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -106,15 +106,17 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
 /// The move is so slow that it still runs when the nodes are scraped.
 #[test]
 #[ignore = "long run"]
-fn removing_a_member_fires_no_alert() {
+fn replacing_a_member_fires_no_alert() {
     let mut six_members = SixNodes::start(&[("MOVE_RATE", "1KB")]);
     six_members.start_node(3);
     let before = scrape([0, 1, 2, 3].map(|at| six_members.node(at)));
     six_members.assert_command(0, "replace @2 @3 -detach", 0, "epoch 2: moving.");
     six_members.wait_until_healthy(&[0, 1, 2, 3]);
-    let mut after = scrape_when_ready(&[0, 1, 3].map(|at| six_members.node(at)));
-    after.insert(2, scrape([six_members.node(2)]).remove(0));
-    assert!(after[2].contains("\nkvstore_ready 0\n"), "{}", after[2]);
+    let mut after = scrape_when_ready(&[0, 1].map(|at| six_members.node(at)));
+    after.extend(scrape([2, 3].map(|at| six_members.node(at))));
+    for page in &after[2..] {
+        assert!(page.contains("\nkvstore_ready 0\n"), "{page}");
+    }
     promtool::check(&[Workload::without_alerts("a removal", before, after)]);
 }
 

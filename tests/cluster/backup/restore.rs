@@ -170,7 +170,7 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
             fs::rename(cluster.node(at).cwd.join("data/backups/b"), &copy).expect("it was made");
             if is_of_83fb99f {
                 let label = fs::read(copy.join("BACKUP")).expect("it has one");
-                let mut label: Value = checksummed::decode(&label, 1).expect("it is intact");
+                let mut label: Value = checksummed::decode(&label, 2).expect("it is intact");
                 label.as_object_mut().and_then(|fields| fields.remove("replication")).expect("it has one");
                 fs::write(copy.join("BACKUP"), checksummed::encode(&label)).expect("it is ours");
             }
@@ -379,7 +379,7 @@ fn a_backup_that_does_not_say_what_was_chosen_brings_no_quorum_of_one_back() {
     // The first member's backup still says that its quorums were chosen.
     for port in &ports[1..] {
         let path = dir.join(format!("b/localhost_{port}/BACKUP"));
-        let mut label: Value = checksummed::decode(&fs::read(&path).expect("it has one"), 1).expect("it is intact");
+        let mut label: Value = checksummed::decode(&fs::read(&path).expect("it has one"), 2).expect("it is intact");
         label["replication"] = json!({"n": 3, "w": 1, "r": 1});
         fs::write(path, checksummed::encode(&label)).expect("it is ours");
     }

@@ -80,7 +80,7 @@ fn a_backup_has_the_rows_in_transit_but_no_deleted_key() {
 
     // Version 0.12.0 does not record what is in transit.
     let path = dir.join(format!("b/localhost_{a}/BACKUP"));
-    let mut label: Value = checksummed::decode(&fs::read(&path).unwrap(), 1).unwrap();
+    let mut label: Value = checksummed::decode(&fs::read(&path).unwrap(), 2).unwrap();
     label.as_object_mut().unwrap().remove("unsent").unwrap();
     fs::write(path, checksummed::encode(&label)).unwrap();
     command(dir).run("export -dir b").exits(0).says(&format!("left out {stale} keys"));

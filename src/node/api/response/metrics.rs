@@ -202,6 +202,9 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
     let help = "1 while a membership change removes this node.";
     let leaving = f64::from(u8::from(members.view.leaving));
     put(out, "kvstore_leaving", help, [("", leaving)]);
+    let help = "1 while this new member is not ready because it is being sent its rows.";
+    let filling = f64::from(u8::from(members.view.filling));
+    put(out, "kvstore_filling", help, [("", filling)]);
     let peers = members.names.iter().map(|(node, name)| {
         let up = members.view.of(*node) <= PeerStatus::Suspect;
         (label("peer", name), f64::from(u8::from(up)))
