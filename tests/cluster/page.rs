@@ -159,8 +159,7 @@ fn the_remedy_for_an_emptied_member_stays_and_a_read_without_a_majority_warns() 
     cluster.node(0).run(&replace).exits(0);
 
     empty_the_last(&mut cluster);
-    // After a change of members, an emptied member learns that it is none, and refuses all links.
-    wait_for_element_text(browser, "tbody", "refuses us with 503");
+    wait_for_element_text(browser, "tbody", "has a new or another data directory");
     wait_for_element_text(browser, "#sentence", &remedy);
     browser.open(cluster.port(2), "/ui");
     wait_for_element_text(browser, "#facts", &format!("seen from localhost:{}", cluster.port(2)));
