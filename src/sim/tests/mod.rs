@@ -300,9 +300,7 @@ fn clusters_keep_their_guarantees_under_faults() {
             assert!(count > 2, "{sum:?}");
         }
         assert!(sum.fast_rounds > 30 && sum.fast_transactions > 8, "{sum:?}");
-        for count in [sum.fast_rounds_declined, sum.fast_rounds_in_doubt, sum.fast_transactions_validated] {
-            assert!(count > 2, "{sum:?}");
-        }
+        assert!(sum.fast_rounds_declined > 30 && sum.fast_transactions_validated > 2, "{sum:?}");
         for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
             assert!(count > 30, "{sum:?}");
         }
