@@ -256,6 +256,8 @@ pub(crate) enum Bug {
     OnlyReplicasSend,
     /// A member forgets at a restart which generations of the others it has seen.
     GenerationsForgotten,
+    /// A start skips no generations, so an old copy can count past the one that a peer remembers.
+    NoGenerationsSkipped,
     /// A member serves majorities before it has met half of the members.
     MinorityServes,
     /// A flush leaves the cached row of a key that it writes.
@@ -324,6 +326,8 @@ pub(crate) enum Bug {
     SilenceTakenForDecline,
     /// The commit of a fast attempt does not validate the keys that are only read.
     CommitOmitsReadKeys,
+    /// The commit of a fast attempt does not validate the keys that it has locked.
+    CommitOmitsLockedKeys,
     /// Only the peer validates it.
     OwnReplicaNotValidated,
     /// It is sent again without a validation if its outcome is unknown.

@@ -18,7 +18,12 @@ impl Generation {
 
     #[must_use]
     pub(crate) fn next(self) -> Generation {
-        Generation(self.0.wrapping_add(1))
+        self.advanced_by(1)
+    }
+
+    #[must_use]
+    pub(crate) fn advanced_by(self, steps: u64) -> Generation {
+        Generation(self.0.wrapping_add(steps))
     }
 
     #[must_use]

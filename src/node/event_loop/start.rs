@@ -87,7 +87,7 @@ pub(in crate::node) async fn load_cluster_state(
     clock.adapt_to(&stored);
     let clock_floor = Version::at_ms(clock.bound_ms);
     core.shards.clock.observe(clock_floor);
-    cluster.members.rollback_guard.state = clock.rollback_state;
+    cluster.members.rollback_guard.restore(rt, &clock);
     cluster.peers.generations = clock.generations;
     cluster.members.origin = origin;
     cluster.members.restore(&mut cluster.peers, &stored, old.as_ref());

@@ -39,6 +39,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
+use super::rollback_guard::RollbackGuard;
+use super::skipped_generations::SkippedGenerations;
 use crate::base::bugs::{self, Bug};
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
@@ -103,6 +105,8 @@ pub(crate) struct ClockFile {
     /// The latest generation that each other member has reported, by its data directory.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<String, Generation>,
+    #[serde(default, skip_serializing_if = "SkippedGenerations::is_empty")]
+    skipped: SkippedGenerations,
 }
 
 impl ClockFile {
@@ -116,6 +120,21 @@ impl ClockFile {
         self.rollback_state.is_first_counter |= era.is_none();
         if bugs::is_active(Bug::GenerationsForgotten) {
             self.generations.clear();
+        }
+    }
+}
+
+impl RollbackGuard {
+    /// Adopts the state that the last run has stored.
+    pub(crate) fn restore(&mut self, rt: &Rt, stored: &ClockFile) {
+        self.state = stored.rollback_state;
+        if rt.core() == 0
+            && let Some(generation) = self.state.generation
+            && !bugs::is_active(Bug::NoGenerationsSkipped)
+        {
+            let written_ms = stored.bound_ms.saturating_sub(millis(BOUND_MARGIN));
+            self.skipped = stored.skipped.clone();
+            self.skipped.on_start(generation, Duration::from_millis(rt.wall_ms().saturating_sub(written_ms)));
         }
     }
 }
@@ -159,10 +178,19 @@ pub(crate) async fn wait_for_wall_clock(rt: &Rt, bound: Version) {
     }
 }
 
-fn encode(bound_ms: u64, rollback_state: RollbackState, peers: &Peers) -> Vec<u8> {
+fn encode(bound_ms: u64, rollback_state: RollbackState, guard: &RollbackGuard, peers: &Peers) -> Vec<u8> {
     let era = Some(peers.member_table.epoch.era);
     let generations = peers.generations.clone();
-    checksummed::encode(&ClockFile { format: FORMAT, bound_ms, empty_ms: None, rollback_state, era, generations })
+    let skipped = guard.skipped.clone();
+    checksummed::encode(&ClockFile {
+        format: FORMAT,
+        bound_ms,
+        empty_ms: None,
+        rollback_state,
+        era,
+        generations,
+        skipped,
+    })
 }
 
 fn decode(bytes: &[u8]) -> Result<ClockFile, InvalidFile> {
@@ -206,7 +234,7 @@ impl ClockWriter {
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
         bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
         let rollback_state = rollback_guard.next_state(peers, serving.has_met_half);
-        let bytes = encode(bound.raise(rt.now()), rollback_state, peers);
+        let bytes = encode(bound.raise(rt.now()), rollback_state, rollback_guard, peers);
         self.bound = Some(bound);
         match self.file.write_now(rt, &bytes).await {
             Ok(()) => rollback_guard.state = rollback_state,
@@ -236,7 +264,7 @@ impl ClockWriter {
         let written = self.file.write_if_due(rt, || {
             let rollback_state = rollback_guard.next_state(peers, serving.has_met_half);
             self.unwritten = Some(rollback_state);
-            encode(bound.raise(now), rollback_state, peers)
+            encode(bound.raise(now), rollback_state, rollback_guard, peers)
         });
         if let Err(why) = written {
             self.unwritten = None;
@@ -251,7 +279,12 @@ impl ClockWriter {
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
         let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(bound) = &self.bound {
-            let bytes = encode(least_ms.max(bound.started_ahead_ms), members.rollback_guard.state, peers);
+            let bytes = encode(
+                least_ms.max(bound.started_ahead_ms),
+                members.rollback_guard.state,
+                &members.rollback_guard,
+                peers,
+            );
             if let Err(why) = self.file.write_now(&members.rt, &bytes).await {
                 members.logger.warn(&why);
             }

@@ -31,4 +31,5 @@ mod log_messages;
 pub(super) mod membership;
 pub(super) mod purging;
 mod rollback_guard;
+mod skipped_generations;
 pub(super) mod small_file;

@@ -6,8 +6,8 @@
 //! 1. Core 0 advances the counter and writes it to `CLOCK`. Once it is durable, core 0 passes it to all cores.
 //! 2. The cores send it to the peers with each response to a ping, and the peers keep the latest value in their
 //!    own `CLOCK`.
-//! 3. The peers report that value back in each handshake. If it is later than the directory's own, the node stops
-//!    serving.
+//! 3. The peers report that value back in each handshake. If it is later than the directory's own, or one that the
+//!    directory has skipped (`peer::skipped_generations`), the node stops serving.
 //!
 //! No generation is sent before it is durable, so a peer that has seen a later one has seen a later state of this
 //! directory.
@@ -24,6 +24,7 @@
 //! closes the link for the moment. No client is served before core 0 has probed the peers
 //! (`peer::membership::serving_state`).
 
+use super::skipped_generations::SkippedGenerations;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::time::show_time;
@@ -46,6 +47,8 @@ pub(crate) struct RollbackGuard {
     pub state: RollbackState,
     /// The state that was last sent to the other cores.
     shared: RollbackState,
+    /// Only core 0 knows these.
+    pub(super) skipped: SkippedGenerations,
     pub(super) tombstones: TombstoneHistory,
     /// The latest time up to which a peer has purged tombstones, according to its handshake.
     pub(super) peers_purged_ms: u64,
@@ -98,17 +101,18 @@ impl RollbackGuard {
     pub(super) fn next_state(&self, peers: &Peers, has_met_half: bool) -> RollbackState {
         let generation = match self.state.generation {
             _ if !has_met_half || !peers.others().any(|node| peers.is_linked(node)) => return self.state,
-            Some(generation) => generation.next(),
+            Some(generation) => self.skipped.next_after(generation),
             None => Generation::first(peers.rt.entropy()),
         };
         RollbackState { generation: Some(generation), ..self.state }
     }
 
-    /// True if `seen`, the generation that a peer has seen of this node, is later than the one that this core knows.
+    /// True if `seen`, the generation that a peer has seen of this node, is later than the one that this core knows,
+    /// or was skipped.
     /// With a replication factor of 1 the result is always false, because no other node has better data.
     pub(super) fn is_behind(&self, peers: &Peers, seen: Option<Generation>) -> bool {
         let is_later = |seen: Generation| match self.state.generation {
-            Some(own) if own.is_of_same_counter(seen) => seen.is_after(own),
+            Some(own) if own.is_of_same_counter(seen) => seen.is_after(own) || self.skipped.contains(seen),
             _ => self.state.is_first_counter,
         };
         seen.is_some_and(is_later)

@@ -214,3 +214,32 @@ fn an_unsynced_clock_file_is_not_mistaken_for_a_rollback() {
         (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
     }
 }
+
+/// Only A has seen the later state of C. The copy runs beside B for much longer than the original did, and restarts.
+#[test]
+fn an_old_copy_is_detected_however_late_the_only_witness_returns() {
+    let is_detected = |seed| {
+        let cluster = TestCluster::running(seed);
+        cluster.world.run_for(DETECTED_AFTER);
+        cluster.stop(B);
+        let old = if seed % 2 == 0 { cluster.snapshot(C) } else { cluster.stop_and_snapshot(C) };
+        cluster.boot(C);
+        cluster.world.run_for(2 * DETECTED_AFTER);
+        cluster.world.kill(ip_of(A));
+        cluster.restore(C, &old);
+        cluster.boot(B);
+        for _ in 0..2 {
+            cluster.world.run_for(SETTLE_TIME);
+            cluster.boot(C);
+        }
+        assert!(!cluster.logged(C, "old copy"));
+        cluster.boot(A);
+        cluster.world.run_for(SETTLE_TIME);
+        cluster.request(C, &get("/get?key=k&r=1")).contains("old copy")
+    };
+    assert!(seeds(4).all(is_detected));
+    bugs::inject(Some(Bug::NoGenerationsSkipped));
+    let is_detected_with_bug = is_detected(0);
+    bugs::inject(None);
+    assert!(!is_detected_with_bug);
+}
