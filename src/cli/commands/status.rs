@@ -133,6 +133,8 @@ struct NodeReport {
     health: Value,
     ready: Value,
     metrics: Value,
+    /// Why the node serves no data, and what to do about it.
+    refusal: Option<String>,
     /// The warning of `/cluster` about members from different backups.
     restore_warning: Option<String>,
     /// The members that differ or are slow, according to `/cluster`.
@@ -170,6 +172,7 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         health: Value::Null,
         ready: Value::Null,
         metrics: Value::Null,
+        refusal: None,
         restore_warning: None,
         member_findings: Vec::new(),
         cpu_shortages: BTreeMap::new(),
@@ -216,6 +219,12 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         report.restore_warning = cluster["restore_warning"].as_str().map(str::to_owned);
     } else if let Some(shortage) = CpuShortage::of(&report.metrics) {
         report.cpu_shortages.insert(node.to_owned(), shortage);
+    }
+    // The response to a read names the cause and the cure, for which `/health` has only one word.
+    if ["mismatch", "joining", "not_member"].contains(&report.status())
+        && let Ok((503, why)) = once::get(&server, "/get?key=status", authorization, REQUEST_TIMEOUT)
+    {
+        report.refusal = Some(String::from_utf8_lossy(&why).trim().replace("nothing was done; ", ""));
     }
     if report.lacks_space()
         && let Ok((200, answer)) = once::get(&server, "/backup", authorization, REQUEST_TIMEOUT)
@@ -389,6 +398,7 @@ impl NodeReport {
         let reasons = self.ready["reasons"].as_array().into_iter().flatten();
         let reasons = reasons.filter_map(Value::as_str);
         let mut problems: Vec<String> = reasons.map(|why| format!("not ready: {why}")).collect();
+        problems.extend(self.refusal.clone());
         for peer in self.health["peers"].as_array().into_iter().flatten() {
             if let (Some(name), Some(state)) = (peer["name"].as_str(), peer["state"].as_str())
                 && state != "up"
@@ -511,6 +521,7 @@ mod tests {
             health: json!({"status": "ok"}),
             ready: json!({"status": "ready", "reasons": []}),
             metrics,
+            refusal: None,
             restore_warning: None,
             member_findings: Vec::new(),
             cpu_shortages: BTreeMap::new(),
