@@ -74,11 +74,27 @@ impl Layout {
 
     /// Returns the failure if some keys have too few replicas among the members whose sources all count.
     pub(super) fn shortfall(&self, counts: impl Fn(Source) -> bool) -> Option<Failure> {
+        let mut counted = self.count_replicas(counts);
+        counted.find(|(alive, needed)| alive < needed).map(|(alive, needed)| Failure::Unavailable { alive, needed })
+    }
+
+    /// True if each quorum of the members for which `is_up` holds includes one for which `is_known` holds.
+    /// A predicate must hold for all sources of a member.
+    pub(super) fn has_known_member_in_each_quorum(
+        &self,
+        is_up: impl Fn(Source) -> bool,
+        is_known: impl Fn(Source) -> bool,
+    ) -> bool {
+        let known = self.count_replicas(|source| is_up(source) && is_known(source));
+        self.count_replicas(&is_up).zip(known).all(|((up, needed), (known, _))| up >= needed && up - known < needed)
+    }
+
+    /// Yields, for each set of replicas, the number of members whose sources all count, and the number that is needed.
+    fn count_replicas(&self, counts: impl Fn(Source) -> bool) -> impl Iterator<Item = (u16, u16)> {
         let missing: BTreeSet<NodeId> =
             self.sources.iter().filter(|source| !counts(**source)).map(|source| source.node).collect();
-        self.quorums.iter().find_map(|(replicas, needed)| {
-            let alive = replicas.iter().filter(|node| !missing.contains(node)).count() as u16;
-            (alive < *needed).then_some(Failure::Unavailable { alive, needed: *needed })
+        self.quorums.iter().map(move |(replicas, needed)| {
+            (replicas.iter().filter(|node| !missing.contains(node)).count() as u16, *needed)
         })
     }
 }

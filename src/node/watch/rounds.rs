@@ -4,6 +4,10 @@
 //! finds the earlier ones in one of two ways. If a quorum knows the stream's positions, each of those sources names the
 //! keys that have changed since, in a *catch-up*. Otherwise the state is scanned.
 //!
+//! A token may also have positions at a quorum of which this node cannot reach all, as after a resume across a broken
+//! link. The round then first scans the range without sending it. That repairs each key on which the reachable replicas
+//! differ, so one that knows its position gets every acknowledged write, and reports it.
+//!
 //! Every acknowledged write is on some member of that quorum. So the stream is then up to date also with the confirmed
 //! sources at which it had no position. That does not hold for the level `one`, where they count only after a state.
 
@@ -42,8 +46,10 @@ pub(super) struct Round {
     targets: BTreeMap<Source, Rc<Position>>,
     /// True if the stream has missed something since then, and so needs another round.
     pub is_outdated: bool,
-    /// The key at which the state continues.
-    state_from: Option<Box<[u8]>>,
+    /// The key at which the scan continues. During a catch-up, the scan only repairs.
+    scan_from: Option<Box<[u8]>>,
+    /// True if the catch-up relies on the scan's repairs.
+    is_repairing: bool,
     catch_ups: BTreeMap<Source, CatchUp>,
     /// The keys that have yet to be read, and all that were named recently, with their versions.
     unread: BTreeMap<Rc<[u8]>, Version>,
@@ -102,8 +108,17 @@ impl CatchUp {
 }
 
 impl Round {
+    fn read_all(&mut self, keys: &WatchedKeys) {
+        // A scan of one key would need a quorum for all keys.
+        if keys.exact {
+            self.unread.insert(keys.prefix[..].into(), Version::ZERO);
+        } else {
+            self.scan_from = Some(keys.prefix.clone());
+        }
+    }
+
     fn has_pages(&self) -> bool {
-        self.state_from.is_some() || !self.catch_ups.is_empty()
+        self.scan_from.is_some() || !self.catch_ups.is_empty()
     }
 
     fn on_page(&mut self) {
@@ -148,7 +163,7 @@ impl Stream {
 
     /// Makes the state due if too few sources can serve a catch-up. Returns true if more may confirm soon.
     fn must_wait_for_positions(&mut self, view: View<'_>) -> bool {
-        let has_position = |source| self.lagging[&source].is_some();
+        let has_position = |source| self.has_position(source);
         let can_catch_up = |source| has_position(source) && view.is_confirmed(source);
         let is_enough = bugs::is_active(Bug::ResumedFromMinority) && view.sources().any(can_catch_up);
         if self.phase != Phase::Changes || self.is_long_poll || is_enough || view.shortfall(can_catch_up).is_none() {
@@ -161,8 +176,22 @@ impl Stream {
             self.retry_at = Some(now + TICK);
             return true;
         }
-        self.phase = Phase::State(self.lack_reason);
+        if !self.can_repair(view, |source| view.is_confirmed(source)) {
+            self.phase = Phase::State(self.lack_reason);
+        }
         false
+    }
+
+    /// True if a scan of the sources that are up brings every acknowledged write to one at which the stream has a
+    /// position. A source that has lost its position may also have lost rows that the client has.
+    fn can_repair(&self, view: View<'_>, is_up: impl Fn(Source) -> bool) -> bool {
+        view.range.needed.overlaps()
+            && self.lack_reason == StateReason::OtherReplica
+            && view.range.layout.has_known_member_in_each_quorum(is_up, |source| self.has_position(source))
+    }
+
+    fn has_position(&self, source: Source) -> bool {
+        matches!(self.lagging.get(&source), Some(Some(_)))
     }
 
     fn begin_round(&mut self, view: View<'_>, number: u64) {
@@ -172,12 +201,7 @@ impl Stream {
         let prefix = &view.range.keys.prefix;
         match self.phase {
             Phase::State(reason) => {
-                // A scan of one key would need a quorum for all keys.
-                if view.range.keys.exact {
-                    round.unread.insert(prefix[..].into(), Version::ZERO);
-                } else {
-                    round.state_from = Some(prefix.clone());
-                }
+                round.read_all(&view.range.keys);
                 self.push(WatchEvent::Begin(reason));
             }
             Phase::Changes if self.is_long_poll => round.unread = BTreeMap::from([(prefix[..].into(), Version::ZERO)]),
@@ -186,6 +210,11 @@ impl Stream {
                     if let Some(position) = &self.lagging[source] {
                         round.catch_ups.insert(*source, CatchUp::new(**position, target.feed));
                     }
+                }
+                round.is_repairing = view.shortfall(|source| round.catch_ups.contains_key(&source)).is_some()
+                    && !bugs::is_active(Bug::ResumedFromMinority);
+                if round.is_repairing {
+                    round.read_all(&view.range.keys);
                 }
                 if !std::mem::replace(&mut self.has_sent_token, true) {
                     self.send_token(view);
@@ -266,14 +295,14 @@ impl Stream {
         let Some(round) = self.round.take() else {
             return;
         };
-        let Round { mut targets, is_outdated, failure, .. } = *round;
+        let Round { mut targets, is_outdated, is_repairing, failure, .. } = *round;
         let is_catch_up = self.phase == Phase::Changes && !self.is_long_poll;
-        let has_position = |source: &Source| matches!(self.lagging.get(source), Some(Some(_)));
         let has_quorum = !is_catch_up
             || bugs::is_active(Bug::ResumedFromMinority)
-            || view.shortfall(|source| targets.contains_key(&source) && has_position(&source)).is_none();
+            || view.shortfall(|source| targets.contains_key(&source) && self.has_position(source)).is_none()
+            || is_repairing && failure.is_none() && self.can_repair(view, |source| targets.contains_key(&source));
         if is_catch_up && !(has_quorum && view.range.needed.overlaps()) {
-            targets.retain(|source, _| has_position(source));
+            targets.retain(|source, _| self.has_position(*source));
         }
         let lagging = std::mem::take(&mut self.lagging).into_iter();
         let still_lagging = lagging.filter_map(|(source, position)| match targets.remove(&source) {
@@ -350,12 +379,13 @@ impl Watches {
             };
             round.is_queued = false;
             round.turn = Some(Rc::clone(&self.turns));
-            round.requested = round.catch_ups.len().max(1);
-            if let Some(from) = round.state_from.clone() {
-                let expired_by_ms = self.clock_ms;
-                self.notify(core, id, |stream, _| stream.push(WatchEvent::ScanPage { from, expired_by_ms }));
+            if let Some(from) = round.scan_from.clone() {
+                round.requested = 1;
+                let page = WatchEvent::ScanPage { from, expired_by_ms: self.clock_ms, is_state: !round.is_repairing };
+                self.notify(core, id, |stream, _| stream.push(page));
                 continue;
             }
+            round.requested = round.catch_ups.len();
             if round.named.len() > NAMED_KEYS_MAX {
                 round.named.clear();
             }
@@ -368,7 +398,7 @@ impl Watches {
         }
     }
 
-    /// Takes the result of [`WatchEvent::ScanPage`]: the key at which the state continues, if any.
+    /// Takes the result of [`WatchEvent::ScanPage`]: the key at which the scan continues, if any.
     pub(crate) fn on_page(&mut self, core: &Core, id: u64, next: Result<Option<Box<[u8]>>, Failure>) {
         self.update(core, id, |stream, view| {
             let Some(round) = stream.round.as_mut().filter(|round| round.requested > 0) else {
@@ -377,7 +407,7 @@ impl Watches {
             round.on_page();
             match next {
                 Ok(next) => {
-                    round.state_from = next;
+                    round.scan_from = next;
                     stream.fails_since = None;
                 }
                 Err(failure) => stream.on_failure(view, failure),

@@ -50,10 +50,12 @@ pub(crate) struct WatchOptions {
 pub(crate) enum WatchEvent {
     /// The current state follows. A key that is not listed before `End` has no value.
     Begin(StateReason),
-    /// The recipient must scan a page of the state, and pass the result to `Watches::on_page`.
+    /// The recipient must scan a page of the range, and pass the result to `Watches::on_page`.
     ScanPage {
         from: Box<[u8]>,
         expired_by_ms: u64,
+        /// False if the scan only repairs the replicas, so that the client does not get its rows.
+        is_state: bool,
     },
     /// The state is complete, and this is the token.
     End(String),

@@ -70,6 +70,8 @@ pub(super) struct Signal(u64);
 #[derive(Default)]
 pub(super) struct Network {
     pub(super) hosts: BTreeMap<u64, Host>,
+    /// The hosts that were opened with an address to listen on. Each client is a host too, so these are far fewer.
+    pub(super) listeners: BTreeSet<u64>,
     pub(super) endpoints: Map<u64, Endpoint>,
     /// By receiving end. A pipe may outlive both ends.
     pub(super) pipes: BTreeMap<u64, Pipe>,
@@ -202,6 +204,7 @@ impl Network {
     }
 
     pub(super) fn close_host(&mut self, host: u64, exec: &Exec) {
+        self.listeners.remove(&host);
         let Some(gone) = self.hosts.remove(&host) else {
             return;
         };
@@ -357,14 +360,11 @@ impl Network {
         };
         let caller = pipe.from;
         let node = pipe.to;
-        let listening: Vec<u64> = self
-            .hosts
-            .iter()
-            .filter(|(_, host)| {
-                host.node == node && host.listen.iter().any(|at| listener_matches(*at, host.node, to, caller))
-            })
-            .map(|(host, _)| *host)
-            .collect();
+        let listens = |id: &u64| {
+            let host = &self.hosts[id];
+            host.node == node && host.listen.iter().any(|at| listener_matches(*at, host.node, to, caller))
+        };
+        let listening: Vec<u64> = self.listeners.iter().copied().filter(listens).collect();
         if listening.is_empty() {
             self.counters.refused += 1;
             self.send(id ^ 1, Packet::Refused, exec);

@@ -44,7 +44,11 @@ impl Process {
             waker: None,
         };
         if self.incarnation.is_alive() {
-            self.shared.net.borrow_mut().hosts.insert(host, fresh);
+            let mut net = self.shared.net.borrow_mut();
+            net.hosts.insert(host, fresh);
+            if !listen.is_empty() {
+                net.listeners.insert(host);
+            }
         }
         Ok(Net { process: self.clone(), host })
     }

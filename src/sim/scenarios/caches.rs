@@ -331,11 +331,7 @@ impl Cache {
         self.received_at = now;
         if line["state"] == "begin" {
             if self.has_token() && client.plan.changes.is_none() {
-                // A token names only the replicas that its node has reached, and the next node may reach others.
-                if line["reason"] != "other_replica" {
-                    return Err(format!("needless state: {line}"));
-                }
-                client.recorder.count(|counts| counts.watch_states += 1);
+                return Err(format!("needless state: {line}"));
             }
             self.versions.clear();
             self.seen_facts = 0;

@@ -54,8 +54,7 @@ pub(crate) struct WatchResponse {
     /// Set once the response head has been written.
     stream: Option<Stream>,
     needed: Required,
-    /// The ticket of the scan for a page of the state.
-    scan: Option<u64>,
+    scan: Option<PageScan>,
     /// For a long poll: the end of its wait, and the expiry of the key's value.
     deadline: Option<Instant>,
     expires_at: Option<Instant>,
@@ -65,6 +64,13 @@ pub(crate) struct WatchResponse {
     reading: Option<Read>,
     /// True if that read has found no room, and has yet to start.
     is_held: bool,
+}
+
+/// The scan for a [`WatchEvent::ScanPage`].
+#[derive(Clone, Copy)]
+struct PageScan {
+    ticket: u64,
+    is_state: bool,
 }
 
 /// A read that a long poll performs.
@@ -152,7 +158,7 @@ impl WatchResponse {
     /// Removes the watch and its scan from the core, if they still exist.
     pub(super) fn end(&self, context: &mut Context<'_>) {
         context.watches.end(context.core, self.id);
-        if let Some(ticket) = self.scan {
+        if let Some(PageScan { ticket, .. }) = self.scan {
             context.coordinator.scans.end(context.core, ticket);
         }
     }
@@ -197,16 +203,16 @@ impl WatchResponse {
                 None => return Ok(Progress::Waiting),
                 Some(WatchEvent::Failed(failure)) => return Err(failure_to_error(context, failure)),
                 Some(WatchEvent::Begin(reason)) => {
-                    if let Some(ticket) = self.scan.take() {
+                    if let Some(PageScan { ticket, .. }) = self.scan.take() {
                         context.coordinator.scans.end(context.core, ticket);
                     }
                     // A client that has received only a part of the state cannot resume at its earlier position.
                     let fields = format!("\"state\":\"begin\",\"reason\":\"{}\",", reason.name());
                     self.write_token(context, options, &fields, NO_TOKEN);
                 }
-                Some(WatchEvent::ScanPage { from, expired_by_ms }) => {
+                Some(WatchEvent::ScanPage { from, expired_by_ms, is_state }) => {
                     match self.start_page(context, call.id.token, from, expired_by_ms) {
-                        Ok(ticket) => self.scan = Some(ticket),
+                        Ok(ticket) => self.scan = Some(PageScan { ticket, is_state }),
                         Err(failure) => context.watches.on_page(context.core, self.id, Err(failure)),
                     }
                 }
@@ -252,7 +258,7 @@ impl WatchResponse {
 
     /// Writes the page of the state whose scan has ended. Returns false if there is none.
     fn write_page(&mut self, context: &mut Context<'_>, options: ResponseOptions) -> bool {
-        let Some(ticket) = self.scan else {
+        let Some(PageScan { ticket, is_state }) = self.scan else {
             return false;
         };
         let page = match context.coordinator.scans.next_chunk(context.core, ticket) {
@@ -263,7 +269,7 @@ impl WatchResponse {
         };
         context.coordinator.scans.end(context.core, ticket);
         self.scan = None;
-        if let Ok((lines, _)) = &page {
+        if is_state && let Ok((lines, _)) = &page {
             self.write_lines(context, options, lines);
         }
         context.watches.on_page(context.core, self.id, page.map(|(_, next)| next));

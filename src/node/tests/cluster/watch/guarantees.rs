@@ -82,6 +82,25 @@ fn a_resume_needs_positions_at_a_majority() {
     });
 }
 
+/// The token has positions at A and B, and C cannot reach A. B has missed the changes.
+#[test]
+fn a_resume_across_a_cut_link_gets_only_the_changes() {
+    let cluster = with_majorities(0).started();
+    ["changed", "deleted", "unchanged"].into_iter().for_each(|key| cluster.set(&format!("{key}?w=3"), "old"));
+    cluster.stop(C);
+    let resumed = cluster.resuming_target_of(A, "");
+    cluster.boot(C);
+    cluster.stop(B);
+    cluster.set("changed", "new");
+    cluster.expect(A, "DELETE /kv/deleted", "", "20");
+    // A keeps its hints for B.
+    cluster.world.partition(ip_of(A), ip_of(B));
+    cluster.world.partition(ip_of(C), ip_of(A));
+    cluster.boot(B);
+    cluster.world.run_for(SETTLE_TIME);
+    assert_eq!(cluster.resumed(C, &resumed), ["-deleted", "changed=new"]);
+}
+
 #[test]
 fn a_cut_link_delays_no_change_and_leaves_no_state_stale() {
     let cluster = with_majorities(0).started();
@@ -102,9 +121,9 @@ fn a_cut_link_delays_no_change_and_leaves_no_state_stale() {
 /// A third each watch a prefix, watch a key, and wait for a key. All connect at once, twice.
 #[test]
 #[ignore = "long run"]
-fn one_core_with_1_gb_serves_thousands_of_watches() {
+fn one_core_with_1_gb_serves_50_000_watches() {
     const INSTANT: Duration = Duration::from_micros(1);
-    let count = sized(1500, 4000);
+    let count = sized(1500, 50_000);
     let request_bytes = Budget { limit: 1 << 30, cores: 1, shards: 8 }.request_bytes();
     let cluster = standalone_with_shards(request_bytes, 8);
     let mut tokens = vec![String::new(); count];

@@ -13,16 +13,20 @@ use crate::node::watch::resume_token::checksum;
 const REST: Duration = Duration::from_secs(5);
 
 impl TestCluster {
-    /// Reads the state of the prefix `p` at rest, and returns the target that resumes after it.
     fn resuming_target(&self, node: u16) -> String {
+        self.resuming_target_of(node, "p")
+    }
+
+    /// Reads the state of a prefix at rest, and returns the target that resumes after it.
+    pub(super) fn resuming_target_of(&self, node: u16, prefix: &str) -> String {
         self.world.run_for(REST);
-        let mut stream = self.open(node, "/watch?prefix=p", "");
+        let mut stream = self.open(node, &format!("/watch?prefix={prefix}"), "");
         assert_eq!(stream.events(REST).last().unwrap(), "end");
-        format!("/watch?prefix=p&after={}", stream.next)
+        format!("/watch?prefix={prefix}&after={}", stream.next)
     }
 
     /// Returns the distinct changes of a resumed stream, or the reason why it sends the state.
-    fn resumed(&self, node: u16, target: &str) -> Vec<String> {
+    pub(super) fn resumed(&self, node: u16, target: &str) -> Vec<String> {
         let mut stream = self.open(node, target, "");
         let mut events = stream.events(REST);
         events.sort();
