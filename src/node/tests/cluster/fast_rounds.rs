@@ -28,20 +28,25 @@ fn increment_both(first: &str, second: &str) -> String {
 
 /// Starts three members with one shard each, which have just heard from each other and know all formats.
 fn warm_cluster(seed: u64) -> TestCluster {
-    let mut cluster = TestCluster::of(seed, TestCluster::new(seed).identities, 1);
+    warm_cluster_with(seed, 1, ["warm", "up"])
+}
+
+/// Like [`warm_cluster`], with this many shards. Only those of `keys` and of the records know all formats.
+fn warm_cluster_with(seed: u64, shards: u16, keys: [&str; 2]) -> TestCluster {
+    let mut cluster = TestCluster::of(seed, TestCluster::new(seed).identities, shards);
     cluster.quorum = 2;
     cluster.nodes.iter_mut().for_each(|node| node.cores = 1);
     cluster.world.end_stalls();
     let cluster = cluster.started();
     cluster.world.run_for(SETTLE_TIME);
     for node in [A, B, C, A, B, C] {
-        assert!(cluster.request(node, &increment_both("warm", "up")).starts_with("200 "));
+        assert!(cluster.request(node, &increment_both(keys[0], keys[1])).starts_with("200 "));
         cluster.world.run_for(NETWORK_TIMEOUT * 3 / 5);
     }
     // The deletions of their records must not delay the next requests.
     cluster.world.run_for(SETTLE_TIME);
     for node in [C, B, A] {
-        assert_eq!(cluster.request(node, &get("/kv/warm?r=3")), "200 6");
+        assert_eq!(cluster.request(node, &get(&format!("/kv/{}?r=3", keys[0]))), "200 6");
     }
     cluster
 }
@@ -203,6 +208,30 @@ fn the_coordinator_validates_its_own_replica() {
 }
 
 /// The test plays a coordinator whose lock has overtaken its pending record.
+/// The lock of `late` waits for another sync of its shard. Meanwhile a client replaces the intent on `early`, and then
+/// reads the old value of `late`. The transaction must therefore come after that client's put.
+#[test]
+fn the_commit_validates_the_keys_that_were_locked() {
+    let keys_of_shard = |shard| {
+        let keys = (0..).map(|number| format!("k{number}"));
+        keys.filter(move |key| Partitioner::UNGROUPED.hash(key.as_bytes()).shard(2) == shard)
+    };
+    let [early, late, other] = [(0, 0), (1, 0), (1, 1)].map(|(shard, at)| keys_of_shard(shard).nth(at).unwrap());
+    assert_broken_only_by(Bug::CommitOmitsLockedKeys, |seed| {
+        let cluster = warm_cluster_with(seed, 2, [&early, &late]);
+        cluster.slow_down_disks(&[A], ms(100));
+        cluster.world.delay_link(ip_of(B), ip_of(A), ms(5));
+        let _writer = cluster.start_request(A, &put(&other, "1"));
+        cluster.world.run_for(ms(10));
+        let mut transaction = cluster.start_request(A, &increment_both(&early, &late));
+        cluster.world.run_for(ms(125));
+        assert_eq!(cluster.request(B, &put(&early, "100")), "200 OK");
+        assert_eq!(cluster.request(B, &get(&format!("/kv/{late}"))), "200 6");
+        assert!(cluster.response(&mut transaction).starts_with("200 "));
+        cluster.request(C, &get(&format!("/kv/{early}"))) == "200 101"
+    });
+}
+
 #[test]
 fn a_record_that_arrives_after_its_intent_was_removed_is_preempted() {
     assert_broken_only_by(Bug::MissingRecordIsReleased, |seed| {

@@ -197,7 +197,9 @@ impl Attempt<'_> {
     }
 
     fn key_versions(&self, rows: &Rows) -> Vec<ValidatedKey> {
-        let is_validated = |item: &Item| item.write.is_some() || !bugs::is_active(Bug::CommitOmitsReadKeys);
+        let is_validated = |item: &Item| {
+            !bugs::is_active(if item.write.is_some() { Bug::CommitOmitsLockedKeys } else { Bug::CommitOmitsReadKeys })
+        };
         let items = self.transaction.items.iter().zip(rows).filter(|(item, _)| is_validated(item));
         items.map(|(item, row)| (item.key.clone(), version_of(row))).collect()
     }

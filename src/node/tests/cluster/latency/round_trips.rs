@@ -41,15 +41,15 @@ fn round_trips_under_load(scene: &Scene, request: Request) -> f64 {
 
 /// Returns the mean round trips of a request through each member. Its responses must have this status.
 fn round_trips(cluster: &TestCluster, request: &str, status: &str) -> f64 {
-    let mut total = Duration::ZERO;
-    for node in [A, B, C] {
-        let send = async |client: &mut Client| timed(client, request).await;
-        let (response, took, _) = with_client(&cluster.world, &cluster.client, address(node), send);
-        assert!(response.starts_with(status), "{request}: {response}");
-        total += took;
-        cluster.world.run_for(2 * ROUND_TRIP);
-    }
-    total.div_duration_f64(3 * ROUND_TRIP)
+    [A, B, C].into_iter().map(|node| round_trips_at(cluster, node, request, status)).sum::<f64>() / 3.0
+}
+
+fn round_trips_at(cluster: &TestCluster, node: u16, request: &str, status: &str) -> f64 {
+    let send = async |client: &mut Client| timed(client, request).await;
+    let (response, took, _) = with_client(&cluster.world, &cluster.client, address(node), send);
+    assert!(response.starts_with(status), "{request}: {response}");
+    cluster.world.run_for(2 * ROUND_TRIP);
+    took.div_duration_f64(ROUND_TRIP)
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
 }
 
 #[test]
-fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_under_four() {
+fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_three() {
     let cluster = with_majorities(1);
     cluster.world.end_stalls();
     let cluster = cluster.started();
@@ -112,10 +112,11 @@ fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_un
     for node in cluster.nodes() {
         cluster.world.disk(ip_of(node)).slow_down(ROUND_TRIP);
     }
-    for (request, expected) in [(put("c", "1"), 1.0..1.4), (post("/incr?key=a", ""), 2.0..2.4), (transaction, 3.0..4.0)]
-    {
-        let syncs = round_trips(&cluster, &request, "200 ");
-        assert!(expected.contains(&syncs), "{request}: {syncs}");
+    for (request, expected) in [(put("c", "1"), 1.0), (post("/incr?key=a", ""), 2.0), (transaction, 3.0)] {
+        // With such slow disks, a transaction takes the ordinary rounds if it also waits for another sync.
+        let mut syncs: Vec<f64> = (0..9).map(|at| round_trips_at(&cluster, at % 3, &request, "200 ")).collect();
+        syncs.sort_by(f64::total_cmp);
+        assert!((expected..expected + 0.4).contains(&syncs[4]), "{request}: {syncs:?}");
     }
 }
 
