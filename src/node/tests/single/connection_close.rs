@@ -1,6 +1,7 @@
 //! Tests of how client connections end: closes, timeouts, resets and graceful shutdown.
 
 use super::*;
+use crate::base::limits::{LINGER_TIMEOUT, SHUTDOWN_DRAIN_PERIOD};
 use crate::base::test_size::seeds;
 
 #[test]
@@ -158,7 +159,8 @@ fn graceful_shutdown_finishes_requests_in_flight() {
             responses.iter().all(|response| response == "200 OK" || response == "200 close OK"),
             "SEED={seed}: {responses:?}"
         );
-        node.world.run_for(Duration::from_secs(3));
+        // The idle client never closes, so its connection lasts for both of these. The shards close after that.
+        node.world.run_for(SHUTDOWN_DRAIN_PERIOD + LINGER_TIMEOUT + Duration::from_millis(500));
         let core_results = node.core_results.borrow();
         assert_eq!(core_results.len(), 2, "SEED={seed}: well before the grace {SHUTDOWN_GRACE:?} is over");
         assert!(core_results.iter().all(Result::is_ok), "SEED={seed}: {core_results:?}");
