@@ -414,17 +414,25 @@ impl Network {
         (readable || writable).then_some(Event::Ready { token: Token(id), readable, writable })
     }
 
-    /// What is ready for this host, in the order of connections.
-    pub(super) fn ready(&mut self, host: u64) -> impl Iterator<Item = Event> {
-        if let Some(host) = self.hosts.get_mut(&host) {
-            let is_active = |end: &Endpoint| end.wants_write || end.is_readable();
-            host.active.retain(|id| self.endpoints.get(id).is_some_and(is_active));
+    /// Returns what is ready for this host, in the order of connections, and of those at most `sockets_max`.
+    pub(super) fn ready(&mut self, host_id: u64, sockets_max: usize) -> Vec<Event> {
+        let Some(host) = self.hosts.get(&host_id) else {
+            return Vec::new();
+        };
+        let mut ready = Vec::from_iter((host.accepting && !host.backlog.is_empty()).then_some(Event::Accept));
+        let mut idle = Vec::new();
+        for id in &host.active {
+            match self.endpoints.get(id).filter(|end| end.wants_write || end.is_readable()) {
+                _ if ready.len() >= sockets_max => break,
+                Some(end) => ready.extend(self.readiness(*id, end)),
+                None => idle.push(*id),
+            }
         }
-        let host = self.hosts.get(&host);
-        let accepts = host.is_some_and(|host| host.accepting && !host.backlog.is_empty());
-        let active = host.into_iter().flat_map(|host| &host.active);
-        let ready = active.filter_map(|id| self.readiness(*id, self.endpoints.get(id)?));
-        accepts.then_some(Event::Accept).into_iter().chain(ready)
+        let host = self.hosts.get_mut(&host_id).expect("it was just found");
+        for id in idle {
+            host.active.remove(&id);
+        }
+        ready
     }
 }
 

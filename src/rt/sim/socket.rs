@@ -19,6 +19,8 @@ use crate::rt::net::{Event, Token, Unread};
 
 /// Events of one `poll`.
 const EVENTS_MAX: usize = 256;
+/// The ready sockets among which a poll chooses. Looking at all of them would make a rush take quadratic time.
+const CANDIDATES_MAX: usize = 16 * EVENTS_MAX;
 
 /// One core's sockets.
 pub(in crate::rt) struct Net {
@@ -76,7 +78,7 @@ impl Net {
 
     pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         self.with(|network, exec, host| {
-            let mut ready: Vec<Event> = network.ready(host).collect();
+            let mut ready = network.ready(host, CANDIDATES_MAX);
             exec.with_rng(|rng| rng.shuffle(&mut ready));
             events.extend(ready.into_iter().take(EVENTS_MAX));
         });
@@ -278,7 +280,7 @@ impl Net {
         poll_fn(|cx| {
             let due = deadline.as_mut().is_some_and(|sleep| Pin::new(sleep).poll(cx).is_ready());
             let live = self.with(|network, _, host| {
-                let live = network.ready(host).next().is_some();
+                let live = !network.ready(host, 1).is_empty();
                 if let Some(host) = network.hosts.get_mut(&host) {
                     host.waker = Some(cx.waker().clone());
                 }

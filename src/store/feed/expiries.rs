@@ -46,6 +46,36 @@ struct SubscribedRange {
     /// Expiries from this one on may be missing from the index.
     horizon: RefCell<Option<Expiry>>,
     scan: RefCell<Option<Scan>>,
+    /// The time under which [`UnindexedTimes`] counts this range.
+    counted_ms: Cell<Option<u64>>,
+}
+
+/// The number of ranges whose expiries may be missing from each time on. Each reply of a feed needs the earliest, and
+/// a rush of watches leaves tens of thousands of ranges to be scanned.
+#[derive(Default)]
+struct UnindexedTimes(BTreeMap<u64, usize>);
+
+impl UnindexedTimes {
+    /// Counts a range anew, after its horizon or its scan has changed.
+    fn update(&mut self, range: &SubscribedRange) {
+        self.remove(range);
+        let horizon_ms = range.horizon.borrow().as_ref().map(|horizon| horizon.0);
+        let scan_ms = range.scan.borrow().as_ref().map(|scan| scan.from.0);
+        if let Some(from_ms) = horizon_ms.into_iter().chain(scan_ms).min() {
+            *self.0.entry(from_ms).or_default() += 1;
+            range.counted_ms.set(Some(from_ms));
+        }
+    }
+
+    fn remove(&mut self, range: &SubscribedRange) {
+        if let Some(from_ms) = range.counted_ms.take() {
+            let count = self.0.get_mut(&from_ms).expect("the range was counted");
+            *count -= 1;
+            if *count == 0 {
+                self.0.remove(&from_ms);
+            }
+        }
+    }
 }
 
 /// A core that follows this shard.
@@ -94,6 +124,9 @@ pub(super) struct ExpiryIndex {
     followers: Map<u64, Follower>,
     /// The ranges that have a horizon or a running scan. Scans are served round-robin in this order.
     incomplete: VecDeque<Weak<SubscribedRange>>,
+    unindexed: UnindexedTimes,
+    /// False if no range has a horizon, so that no scan has to begin.
+    may_have_horizon: bool,
     expiry_bytes: usize,
     range_bytes: usize,
     /// The memory limit of the ranges. The expiries may take three quarters as much.
@@ -197,7 +230,10 @@ impl ExpiryIndex {
             followers: RefCell::default(),
             horizon: RefCell::new(Some((self.clock_ms + 1, Rc::default()))),
             scan: RefCell::default(),
+            counted_ms: Cell::default(),
         });
+        self.unindexed.update(&range);
+        self.may_have_horizon = true;
         self.range_bytes += SubscribedRange::bytes(keys);
         self.incomplete.push_back(Rc::downgrade(&range));
         self.prefix_lengths.extend((!keys.exact).then_some(keys.prefix.len()));
@@ -221,12 +257,16 @@ impl ExpiryIndex {
                     range.renewed_at.set(now);
                 }
                 let is_idle = now.since(range.renewed_at.get()) >= linger;
-                self.range_bytes -= usize::from(is_idle) * SubscribedRange::bytes(&range.keys);
+                if is_idle {
+                    self.range_bytes -= SubscribedRange::bytes(&range.keys);
+                    self.unindexed.remove(range);
+                }
                 !is_idle
             });
         }
         let has_dropped = self.range_bytes < before;
         if has_dropped {
+            self.incomplete.retain(|range| range.strong_count() > 0);
             self.prefix_lengths = self.ranges[0].keys().map(|prefix| prefix.len()).collect();
         }
         has_dropped
@@ -282,16 +322,17 @@ impl ExpiryIndex {
             return;
         };
         self.remove(&latest.1);
-        let mut incomplete = std::mem::take(&mut self.incomplete);
-        for range in self.ranges_containing(&latest.1) {
+        let ranges: Vec<Rc<SubscribedRange>> = self.ranges_containing(&latest.1).cloned().collect();
+        for range in &ranges {
             if range.is_complete() {
-                incomplete.push_back(Rc::downgrade(range));
+                self.incomplete.push_back(Rc::downgrade(range));
             }
             if range.is_before_horizon(latest.0, &latest.1) {
                 range.horizon.replace(Some(latest.clone()));
+                self.unindexed.update(range);
+                self.may_have_horizon = true;
             }
         }
-        self.incomplete = incomplete;
     }
 
     /// The time of the earliest expiry in the index.
@@ -307,12 +348,7 @@ impl ExpiryIndex {
 
     /// Returns a lower bound on the expiry times that scans have yet to find.
     pub(super) fn unindexed_from_ms(&self) -> Option<u64> {
-        let ranges = self.incomplete.iter().filter_map(Weak::upgrade);
-        let times = ranges.flat_map(|range| {
-            let horizon = range.horizon.borrow().as_ref().map(|horizon| horizon.0);
-            [horizon, range.scan.borrow().as_ref().map(|scan| scan.from.0)]
-        });
-        times.flatten().min()
+        self.unindexed.0.first_key_value().map(|(from_ms, _)| *from_ms)
     }
 
     /// Returns the time up to which all expiries of the subscribed ranges have been taken.
@@ -324,7 +360,14 @@ impl ExpiryIndex {
     /// Starts a scan of each range whose horizon is near, once half of the memory is free for the results. Returns true
     /// if any scan has a page to read.
     pub(super) fn begin_scans(&mut self) -> bool {
-        self.incomplete.retain(|range| range.strong_count() > 0);
+        if std::mem::take(&mut self.may_have_horizon) {
+            self.begin_due_scans();
+        }
+        let mut ranges = self.incomplete.iter().filter_map(Weak::upgrade);
+        ranges.any(|range| range.runnable_scan(self.clock_ms).is_some())
+    }
+
+    fn begin_due_scans(&mut self) {
         let ranges: Vec<_> = self.incomplete.iter().filter_map(Weak::upgrade).collect();
         let near_ms = self.clock_ms + RESCAN_LEAD_MS;
         let half = self.expiry_bytes_max() / 2;
@@ -339,10 +382,10 @@ impl ExpiryIndex {
             if self.expiry_bytes <= half {
                 range.horizon.take();
                 range.scan.replace(Some(Scan { from: horizon, after: None, paused_until_ms: 0 }));
+                self.unindexed.update(range);
             }
         }
-        let mut ranges = ranges.iter();
-        ranges.any(|range| range.runnable_scan(self.clock_ms).is_some())
+        self.may_have_horizon |= ranges.iter().any(|range| range.horizon.borrow().is_some());
     }
 
     /// Returns the request for the next page, choosing among the running scans round-robin.
@@ -380,6 +423,7 @@ impl ExpiryIndex {
             self.update(key, *version, Some(*expires_at_ms));
         }
         range.scan.replace(page.resume.map(|after| Scan { after: Some(after), ..scan }));
+        self.unindexed.update(&range);
         // The range was moved to the back when its page was requested.
         if range.is_complete()
             && let Some(at) = self.incomplete.iter().rposition(|range| range.ptr_eq(&request.range))
