@@ -25,6 +25,8 @@ use crate::node::shared::failure::Failure;
 /// The pause after a peer has named only changes that were known already. Each replica reports every write, so all but
 /// the quickest can collect their reports for a while.
 const REDUNDANT_PAUSE: Duration = Duration::from_millis(25);
+/// The same on a node that replicates all keys. Its own shards report a write first, unless they have missed it.
+const REDUNDANT_PAUSE_OF_FULL_REPLICA: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct Follower {
@@ -100,6 +102,12 @@ impl Follower {
             self.delivered = Some(position);
         }
     }
+}
+
+fn redundant_pause(core: &Core) -> Duration {
+    let others = core.peers().map_or(0, |peers| peers.member_table.others.len());
+    let replicates_all = others < usize::from(core.replicas().replication_factor());
+    if replicates_all { REDUNDANT_PAUSE_OF_FULL_REPLICA } else { REDUNDANT_PAUSE }
 }
 
 impl Watches {
@@ -193,7 +201,7 @@ impl Watches {
         follower.heard_at = now;
         follower.has_failed = false;
         if !has_news && request.waits && !source.is_local(core) {
-            follower.paused_until = now + REDUNDANT_PAUSE;
+            follower.paused_until = now + redundant_pause(core);
         }
         let confirmed_before = std::mem::replace(&mut follower.confirmed, request.adds_until);
         if confirmed_before < request.adds_until && self.layouts.is_outdated(core) {
