@@ -29,7 +29,8 @@ fn empty_members_beside_a_restored_minority_are_refused_until_a_reform() {
     for at in THREE {
         cluster.wait_for_advice(at, "restore each member from the same backup");
         cluster.wait_for_advice(at, REFORM);
-        cluster.run(at, &format!("status @{at}")).exits(1);
+        let status = cluster.run(at, &format!("status @{at}")).exits(1).text();
+        assert!(status.contains(REFORM), "{status}");
     }
     cluster.stop_all(&THREE);
     cluster.start(&THREE, &THREE, &["-reform"]);

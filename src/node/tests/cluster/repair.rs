@@ -26,6 +26,22 @@ pub(super) fn damage_tables(cluster: &TestCluster, node: u16, below: &str) {
     }
 }
 
+/// Flips a bit near the start of each table that begins with this key.
+fn damage_table_of(cluster: &TestCluster, node: u16, key: &str) {
+    let disk = cluster.world.disk(ip_of(node));
+    let begins = |path: &PathBuf| {
+        let bytes = disk.read_durable(path).unwrap_or_default();
+        let start = &bytes[..bytes.len().min(100)];
+        start.windows(key.len()).any(|found| found == key.as_bytes())
+    };
+    let mut tables: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
+    tables.retain(|path| path.to_string_lossy().contains("/sst/") && begins(path));
+    assert!(!tables.is_empty(), "{}", cluster.seed());
+    for path in &tables {
+        assert!(disk.flip(path, 100, 1), "{}", cluster.seed());
+    }
+}
+
 /// B misses a write, for which a hint is stored, and then a deletion, which only marks the slice dirty. By the time
 /// that B is accepted with its new disk, the tombstone has been purged everywhere.
 #[test]
@@ -98,6 +114,35 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
     let found = got.iter().filter(|got| *got == "200 v").count();
     let missing = got.iter().filter(|got| got.starts_with("404 ")).count();
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
+}
+
+/// Corrupt hints make A send whole slices to B, and only A is up to do so. It still sends the rows after a corrupt block.
+#[test]
+#[ignore = "long run"]
+fn handoff_continues_past_a_corrupt_block() {
+    const LONG_KEYS: usize = 60;
+    let cluster = TestCluster::new(0);
+    cluster.setup(A).shards.set(1);
+    cluster.wipe(A, 100);
+    let cluster = cluster.started();
+    cluster.world.widen_sockets();
+    cluster.world.kill(ip_of(B));
+    wait_for_peer_state(&cluster, A, B, "down");
+    (0..KEYS).for_each(|at| write(&cluster, A, (&format!("key{at:03}"), Some(&"v".repeat(300))), 2));
+    // These make A flush its rows and its hints to tables.
+    (0..LONG_KEYS).for_each(|at| write(&cluster, A, (&format!("long{at}"), Some(&"v".repeat(100_000))), 2));
+    cluster.world.run_for(SETTLE_TIME);
+    [C, A].into_iter().for_each(|node| cluster.stop(node));
+    // The first table of the hints begins with this key too.
+    damage_table_of(&cluster, A, "key000");
+    [A, B].into_iter().for_each(|node| cluster.boot(node));
+    cluster.world.run_for(5 * SETTLE_TIME);
+    let log = cluster.setup(A).log.borrow().join("\n");
+    assert!(log.contains("hints cannot be read") && log.contains("damaged at byte"), "{log}");
+    cluster.world.kill(ip_of(A));
+    cluster.world.run_for(SETTLE_TIME);
+    let is_on_b = |at: usize| read_local(&cluster, B, &format!("key{at:03}")).starts_with("200 ");
+    assert!(!is_on_b(0) && is_on_b(KEYS - 1));
 }
 
 /// If hints are corrupt, their target member is sent all its rows. This holds whether the corruption is detected while
