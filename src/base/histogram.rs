@@ -15,7 +15,7 @@ const BOUNDS_US: [u64; 15] =
 
 /// A histogram of durations: the count for each bucket, and the sum of all durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LatencyHistogram {
+pub(crate) struct LatencyHistogram {
     counts: [u64; BOUNDS_US.len() + 1],
     sum_ns: u64,
 }

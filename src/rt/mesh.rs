@@ -25,7 +25,7 @@ use std::task::{Context, Poll, Waker};
 const LANES_PER_WORD: usize = u64::BITS as usize;
 
 /// One core's end of the mesh. Owned by that core; created for all cores at once by [`mesh`].
-pub struct Port<M> {
+pub(crate) struct Port<M> {
     core: usize,
     /// The inboxes of all cores.
     inboxes: Arc<[Inbox<M>]>,
@@ -98,7 +98,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The ports of `cores` cores, in order.
 #[must_use]
-pub fn mesh<M: Send>(cores: usize) -> Vec<Port<M>> {
+pub(crate) fn mesh<M: Send>(cores: usize) -> Vec<Port<M>> {
     let inboxes: Arc<[Inbox<M>]> = (0..cores).map(|_| Inbox::new(cores)).collect();
     let port = |core| Port {
         core,
@@ -117,7 +117,7 @@ impl<M: Send> Port<M> {
     }
 
     /// Queues a message for core `to`. The next [`Port::ship`] delivers it.
-    pub fn send(&mut self, to: usize, message: M) {
+    pub(crate) fn send(&mut self, to: usize, message: M) {
         let outbox = &mut self.outboxes[to].0;
         outbox.messages.push(message);
         if !outbox.is_due {
@@ -139,7 +139,7 @@ impl<M: Send> Port<M> {
     }
 
     /// Flushes all queued messages to their lanes, and wakes the receivers that are parked.
-    pub fn ship(&mut self) {
+    pub(crate) fn ship(&mut self) {
         for &to in &self.due {
             let outbox = &mut self.outboxes[to].0;
             outbox.is_due = false;
@@ -149,7 +149,7 @@ impl<M: Send> Port<M> {
     }
 
     /// Appends every message that has arrived, lane by lane, each lane in the order it was sent.
-    pub fn receive(&mut self, into: &mut impl Extend<(usize, M)>) {
+    pub(crate) fn receive(&mut self, into: &mut impl Extend<(usize, M)>) {
         let inbox = &self.inboxes[self.core];
         for (index, word) in inbox.filled_lanes.iter().enumerate() {
             // A load leaves the cache line shared, which a swap would not.
@@ -171,7 +171,7 @@ impl<M: Send> Port<M> {
     }
 
     /// Ready when something has arrived; otherwise the task is woken by the next `ship` to this core.
-    pub fn poll_arrived(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_arrived(&self, cx: &mut Context<'_>) -> Poll<()> {
         let inbox = &self.inboxes[self.core];
         if inbox.has_messages() {
             return Poll::Ready(());

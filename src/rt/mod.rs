@@ -28,7 +28,7 @@ pub mod linux;
 pub(crate) mod log;
 mod lookup;
 pub(crate) mod memory_pool;
-pub mod mesh;
+pub(crate) mod mesh;
 pub mod net;
 pub(crate) mod notify;
 pub(crate) mod rate_limit;

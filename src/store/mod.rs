@@ -53,7 +53,7 @@ pub(crate) mod space;
 mod table;
 #[cfg(test)]
 mod tests;
-pub mod wal;
+pub(crate) mod wal;
 pub(crate) mod warming;
 mod write;
 
@@ -281,7 +281,7 @@ pub enum Lookup<R> {
 pub struct Stats {
     pub flushes: u64,
     pub compactions: u64,
-    pub wal: WalStats,
+    pub(crate) wal: WalStats,
     pub l0_files: u64,
     pub tables: u64,
     /// The length of all tables and blob files.

@@ -307,7 +307,7 @@ impl Store {
                 self.shared.completions().push(Completion { ticket: *ticket, result: Err(why) });
             }
         };
-        let ended = Rc::clone(&self.wal).run_async(apply, failed).await;
+        let ended = Rc::clone(&self.wal).run(apply, failed).await;
         if let Err(error) = ended {
             self.fail(&format!("write-ahead log: {error}"));
         }

@@ -26,7 +26,7 @@
 pub(super) mod chunked_replay;
 pub(super) mod log_writer;
 pub(super) mod queue;
-pub mod replay;
+pub(crate) mod replay;
 mod segments;
 mod shrink;
 
@@ -69,32 +69,16 @@ const RECLAIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The size limits of a WAL.
 #[derive(Clone, Copy, Debug)]
-pub struct WalPolicy {
+pub(crate) struct WalPolicy {
     /// WAL_MAX_BATCH_SIZE: the maximum number of records in one group.
     pub records_per_group_max: usize,
     /// The length of a segment, which is a multiple of the page size.
     pub segment_bytes: u64,
 }
 
-/// A group that is on stable storage.
-#[derive(Clone, Copy, Debug)]
-pub struct Group<'a> {
-    pub seq: u64,
-    /// The encoded records of the group, which `format::record::Ops` decodes.
-    pub body: &'a [u8],
-    /// The ticket of each record, in order.
-    pub tickets: &'a [u64],
-}
-
-impl<'a> Group<'a> {
-    fn of(group: &'a PendingGroup, seq: u64) -> Group<'a> {
-        Group { seq, body: &group.body, tickets: &group.tickets }
-    }
-}
-
 /// Counters since the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WalStats {
+pub(crate) struct WalStats {
     /// The number of durable writes, which are groups, markers and segment headers.
     pub syncs: u64,
     /// Bytes written in groups, padding included.
@@ -109,7 +93,7 @@ type ReclaimHook = Rc<dyn Fn() -> bool>;
 type PreWriteHook = Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
 
 /// The log of one shard.
-pub struct Wal {
+pub(crate) struct Wal {
     rt: Rt,
     owner: Owner,
     dir: PathBuf,
@@ -145,24 +129,8 @@ enum CommitAction {
 }
 
 impl Wal {
-    /// Opens a WAL with a new segment in `dir`. Segments that replay found there are never appended to. `resume` comes
-    /// from replay, and `log` receives messages for the operator.
-    pub async fn open(
-        rt: Rt,
-        dir: PathBuf,
-        owner: Owner,
-        policy: WalPolicy,
-        mut resume: Resume,
-        log: Rc<dyn Fn(&str)>,
-    ) -> io::Result<Rc<Wal>> {
-        let reserve = Rc::new(Reserve::none(&rt));
-        let wal = Wal::new(&rt, dir, owner, policy, &resume, log, &reserve);
-        wal.start(&mut resume).await?;
-        wal.set_stall(WriteStall::Off);
-        Ok(wal)
-    }
-
-    /// Creates a WAL that rejects all records until it has been started.
+    /// Creates a WAL that rejects all records until it has been started, with a new segment in `dir`. `resume` comes from
+    /// replay, and `log` receives messages for the operator.
     pub(crate) fn new(
         rt: &Rt,
         dir: PathBuf,
@@ -222,7 +190,7 @@ impl Wal {
     /// Copies `rows` into the queue as one atomic record. `run` reports `ticket` exactly once. After an error nothing
     /// was queued.
     #[inline]
-    pub fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
+    pub(crate) fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
         let stall = self.stall.get();
         let adds_data = || !rows.iter().all(|row| row.entry.adds_no_data());
         if stall == WriteStall::RejectAll || stall.rejects_puts() && adds_data() {
@@ -311,24 +279,16 @@ impl Wal {
 
     /// Runs the commit task. Call it once, in a task of its own.
     ///
-    /// `durable` receives every group in order. `failed` receives the tickets of records whose outcome is unknown. With
+    /// `durable` receives every group in order, with its sequence number. It may yield, and must leave the group as it
+    /// found it.
+    ///
+    /// `failed` receives the tickets of records whose outcome is unknown. With
     /// `ErrorKind::StorageFull`, it instead receives those of records that were certainly not written, because no
     /// segment could be prepared or the write stall is `WriteStall::RejectAll`; the WAL then continues.
     ///
     /// After a write error other than a full file system, all waiting records fail and the error is returned. After
     /// [`Wal::close`], it returns `Ok` when the queue is empty and the WAL is sealed.
-    pub async fn run(
-        self: Rc<Self>,
-        mut durable: impl FnMut(Group<'_>),
-        failed: impl FnMut(&[u64], &io::Error),
-    ) -> io::Result<()> {
-        let durable = async |group: &mut PendingGroup, seq| durable(Group::of(group, seq));
-        self.run_async(durable, failed).await
-    }
-
-    /// Like [`Wal::run`], but `durable` may yield, and the next group waits for it. `durable` gets each group with its
-    /// sequence number, and must leave the group as it found it.
-    pub(crate) async fn run_async(
+    pub(crate) async fn run(
         self: Rc<Self>,
         mut durable: impl AsyncFnMut(&mut PendingGroup, u64),
         mut failed: impl FnMut(&[u64], &io::Error),
@@ -565,7 +525,7 @@ impl Wal {
 
     /// Reuses or removes, oldest first, the segments that hold nothing after group `seq`. Everything up to and
     /// including that group must be in durable tables. An error leaves the rest for the next call.
-    pub async fn release(&self, seq: u64) -> io::Result<()> {
+    pub(crate) async fn release(&self, seq: u64) -> io::Result<()> {
         let mut removed = false;
         while let Some(retained) = self.next_released(seq) {
             if retained.ours && self.pool.can_recycle(retained.bytes) {
@@ -624,7 +584,7 @@ impl Wal {
     }
 
     /// Rejects new records. `run` then commits what is queued, seals the WAL and returns.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.queue.borrow_mut().close();
         self.work.notify();
     }

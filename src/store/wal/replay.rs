@@ -39,18 +39,18 @@ const YIELD_EVERY_BYTES: usize = 256 << 10;
 
 /// The result of a replay.
 #[derive(Debug)]
-pub struct Replayed {
+pub(crate) struct Replayed {
     /// The number of operations that were applied.
     pub entries: u64,
     /// True if the WAL ended in an unfinished write, which was never acknowledged.
     pub torn_tail: bool,
-    /// The state that `Wal::open` needs to continue the WAL.
+    /// The state that `Wal::new` needs to continue the WAL.
     pub resume: Resume,
 }
 
-/// The state that `Wal::open` needs to continue the WAL after a replay.
+/// The state that `Wal::new` needs to continue the WAL after a replay.
 #[derive(Debug)]
-pub struct Resume {
+pub(crate) struct Resume {
     pub next_seq: u64,
     pub next_segment_id: u64,
     /// Segments to keep until a release, oldest first.
@@ -82,7 +82,7 @@ impl Resume {
 
 /// A segment that is no longer written to, and must stay until `last_seq` is released.
 #[derive(Debug)]
-pub struct OldSegment {
+pub(crate) struct OldSegment {
     pub path: PathBuf,
     pub bytes: u64,
     pub last_seq: u64,
@@ -91,7 +91,7 @@ pub struct OldSegment {
 }
 
 /// Reads every group above `flushed_seq` in `dir`, oldest first, and hands its ops to `apply`.
-pub async fn replay(
+pub(crate) async fn replay(
     rt: &Rt,
     dir: &Path,
     owner: Owner,

@@ -59,9 +59,9 @@ fn start(rt: &Rt, wal: &Rc<Wal>, observed: &Rc<Observed>) {
     let observed = Rc::clone(observed);
     rt.spawn(async move {
         let outcome = Rc::clone(&wal).run(
-            |group| {
-                assert_eq!(Ops::new(group.body).count(), group.tickets.len());
-                let outcomes = group.tickets.iter().map(|ticket| (group.seq, *ticket));
+            async |group: &mut PendingGroup, seq| {
+                assert_eq!(Ops::new(&group.body).count(), group.tickets.len());
+                let outcomes = group.tickets.iter().map(|ticket| (seq, *ticket));
                 observed.durable.borrow_mut().extend(outcomes);
                 observed.changed.notify();
             },
@@ -100,8 +100,11 @@ async fn read(rt: &Rt, flushed_seq: u64) -> Result<(Replayed, Vec<u64>), FileErr
     Ok((replayed, tickets))
 }
 
-async fn open(rt: &Rt, policy: WalPolicy, resume: Resume, log: Rc<dyn Fn(&str)>) -> io::Result<Rc<Wal>> {
-    Wal::open(rt.clone(), DIR.into(), OWNER, policy, resume, log).await
+async fn open(rt: &Rt, policy: WalPolicy, mut resume: Resume, log: Rc<dyn Fn(&str)>) -> io::Result<Rc<Wal>> {
+    let wal = Wal::new(rt, DIR.into(), OWNER, policy, &resume, log, &Rc::new(Reserve::none(rt)));
+    wal.start(&mut resume).await?;
+    wal.set_stall(WriteStall::Off);
+    Ok(wal)
 }
 
 async fn reopen(rt: &Rt, policy: WalPolicy, flushed_seq: u64) -> (Rc<Wal>, Vec<u64>) {
