@@ -8,6 +8,7 @@ benches/README.md describes the method. The exit code is 1 if a measurement has 
 """
 
 import argparse
+import itertools
 import json
 import resource
 import socket
@@ -38,6 +39,7 @@ SPARE_FILES = 1500
 # Each stream sends one heartbeat in this time.
 HEARTBEAT_S = 15
 TIMEOUT_S = 60
+SOURCE_NETWORKS = itertools.count(1)
 
 
 def measure_events(system: System, watchers: int, prefixes: int, rate: int, seconds: int) -> list[float]:
@@ -88,10 +90,11 @@ def read_until(stream: socket.socket, text: bytes) -> bytes:
 def rush(node: Node, queries: Sequence[str], text: bytes, stack: ExitStack) -> tuple[list[str], float, float]:
     """Opens a stream for each query. Returns their tokens, the seconds until all had one, and the slowest GET in ms."""
     began, slowest_s = time.monotonic(), 0.0
+    network = next(SOURCE_NETWORKS)
     streams = []
     for number, query in enumerate(queries):
-        # One source address has fewer ports than there may be streams.
-        source = (f"127.0.1.{1 + number // 10_000}", 0)
+        # One source address has fewer ports than there may be streams, and those of the last rush stay taken.
+        source = (f"127.0.{network}.{1 + number // 10_000}", 0)
         streams.append(stack.enter_context(socket.create_connection((HOST, node.port), TIMEOUT_S, source)))
         streams[-1].sendall(f"GET /watch?{query} HTTP/1.0\r\n\r\n".encode())
         if number % 500 == 499:
