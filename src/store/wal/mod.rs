@@ -129,8 +129,8 @@ enum CommitAction {
 }
 
 impl Wal {
-    /// Creates a WAL that rejects all records until it has been started, with a new segment in `dir`. `resume` comes from
-    /// replay, and `log` receives messages for the operator.
+    /// Creates a WAL that rejects all records until it has been started, with a new segment in `dir`. `resume` comes
+    /// from replay, and `log` receives messages for the operator.
     pub(crate) fn new(
         rt: &Rt,
         dir: PathBuf,

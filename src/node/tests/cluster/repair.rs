@@ -116,7 +116,8 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
 }
 
-/// Corrupt hints make A send whole slices to B, and only A is up to do so. It still sends the rows after a corrupt block.
+/// Corrupt hints make A send whole slices to B, and only A is up to do so. It also sends the rows that follow a
+/// corrupt block.
 #[test]
 #[ignore = "long run"]
 fn handoff_continues_past_a_corrupt_block() {
