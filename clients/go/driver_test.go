@@ -38,7 +38,6 @@ type driverOptions struct {
 	Value                                              *driverBytes
 	Limit, PageRows                                    int
 	Reverse, Delete                                    bool
-	Receipts                                           *bool
 	TLS                                                *struct{ CA string }
 }
 
@@ -177,7 +176,7 @@ func (d *driver) call(kv *Client, method string, args []json.RawMessage, o drive
 		for _, fields := range decode[[]driverOptions](args[0]) {
 			items = append(items, fields.item())
 		}
-		results, err := kv.TransactionWith(ctx, items, o.options()...)
+		results, err := kv.Transaction(ctx, items...)
 		return encodeResults(results), err
 	case "scan":
 		keys := Range{key(), o.Start, o.End, o.After, o.Reverse, o.Limit, o.PageRows}
@@ -221,9 +220,6 @@ func (o driverOptions) configure(kv *Client) *Client {
 	}
 	if o.RetryForMs != nil {
 		kv = kv.WithRetryFor(milliseconds(*o.RetryForMs))
-	}
-	if o.Receipts != nil {
-		kv = kv.WithReceipts(*o.Receipts)
 	}
 	if o.Consistency != "" {
 		kv = kv.WithConsistency(Consistency(o.Consistency))

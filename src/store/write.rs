@@ -17,7 +17,7 @@ use super::{Store, WriteRejected};
 use crate::base::hash::KeyHash;
 use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES};
 use crate::base::prefetch::PREFETCH_KEYS_MAX;
-use crate::base::record::{Row, is_receipt_key};
+use crate::base::record::Row;
 
 /// A memtable is flushed early only if it has its full size divided by this number.
 const EARLY_FLUSH_DIVISOR: u64 = 4;
@@ -54,9 +54,6 @@ impl Store {
         let appended = self.wal.append(rows, ticket);
         if appended.is_ok() {
             self.queued_rows.borrow_mut().on_appended(rows);
-            if format == RowFormat::Receipts && self.refuses_puts() {
-                rows.iter().for_each(|row| self.admission.receipt_space.on_stored(*row));
-            }
         }
         if appended.is_ok() && format > self.row_format.get() {
             self.queued_row_format.update(|queued| queued.max(format));
@@ -109,11 +106,6 @@ impl Store {
     #[must_use]
     pub(crate) fn refuses_puts(&self) -> bool {
         self.wal.is_rejecting_puts()
-    }
-
-    /// Whether a new value of `key` would be refused now. Receipts have some room even on a full disk.
-    pub(crate) fn refuses_value_of(&self, key: &[u8]) -> bool {
-        self.refuses_puts() && !(is_receipt_key(key) && self.admission.receipt_space.has_room())
     }
 
     /// Whether every put would be refused at once, so that none need be sent. As a refused put would, this makes a full

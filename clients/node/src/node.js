@@ -16,8 +16,6 @@ export class Node {
    */
   pending = new Set();
   #answeredAt = -Infinity;
-  /** The header Date of the last answer. */
-  #date = "";
   #isProbed = false;
 
   /** @param {string} address @param {Record<string, string>} headers @param {SecureContext} [secureContext] */
@@ -31,11 +29,6 @@ export class Node {
 
   get hasAnswered() {
     return this.#answeredAt > -Infinity;
-  }
-
-  /** @param {number} time */
-  hasAnsweredSince(time) {
-    return this.#answeredAt >= time;
   }
 
   get isOverdue() {
@@ -60,13 +53,7 @@ export class Node {
     );
   }
 
-  /** The node's time, up to a second ahead. Only if a proxy removes Date is it this machine's time. */
-  get clockMs() {
-    return Date.parse(this.#date) + 1000 + performance.now() - this.#answeredAt || Date.now();
-  }
-
-  markAnswered(date = "") {
-    this.#date = date;
+  markAnswered() {
     this.#answeredAt = performance.now();
     this.isSilent = false;
   }

@@ -84,7 +84,6 @@ mod node;
 mod options;
 mod patience;
 mod pool;
-mod repeats;
 mod request;
 mod retry;
 mod row;

@@ -153,7 +153,7 @@ impl LinkContext<'_> {
     ) -> Result<bool, RefusalReason> {
         let hash = self.shards.partitioner().hash(row.key);
         let shard = hash.shard(self.shards.owners.shards());
-        if only_adds_data && self.shards.local(shard).is_some_and(|store| store.refuses_value_of(row.key)) {
+        if only_adds_data && self.shards.local(shard).is_some_and(|store| store.refuses_puts()) {
             return Err(RefusalReason::Full);
         }
         let reply_to = ReplyTo::Peer(writer.request_id);

@@ -146,7 +146,7 @@ impl Shards {
             );
             return Ok(());
         };
-        if only_adds_data && store.refuses_value_of(&key) {
+        if only_adds_data && store.refuses_puts() {
             return Err(self.disk_full_failure(shard));
         }
         self.observe(ballot);

@@ -90,9 +90,9 @@ class DrivenClient:
     def incr(self, key, by=1, **options):
         return self.call("incr", key, by={"$integer": str(by)}, **options)
 
-    def transaction(self, *items, **options):
+    def transaction(self, *items):
         renamed = [{"condition" if name == "if" else name: value for name, value in item.items()} for item in items]
-        return with_values(self.call("transaction", renamed, **options))
+        return with_values(self.call("transaction", renamed))
 
     def scan(self, prefix, **options):
         return self.iterate(self.call("scan", prefix, **options))

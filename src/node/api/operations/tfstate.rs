@@ -109,8 +109,7 @@ fn start(
     items: Vec<TransactionItem<'_>>,
 ) -> Result<PendingTransaction, ApiError> {
     let level = ConsistencyLevel::Quorum;
-    let request = TransactionRequest { items, level, tenant, idempotency_key: None, until_ms: None };
-    PendingTransaction::start(context, request_id, request, false)
+    PendingTransaction::start(context, request_id, TransactionRequest { items, level, tenant }, false)
 }
 
 /// Returns an item without a condition that writes `content`, or else reads.

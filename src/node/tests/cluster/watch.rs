@@ -19,7 +19,7 @@ pub(super) struct OpenRequest<'t> {
     cluster: &'t TestCluster,
     client: Client,
     input: Vec<u8>,
-    pub(super) next: String,
+    next: String,
     version: String,
     /// The reason of the last `begin`.
     reason: Option<String>,
