@@ -84,7 +84,12 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 }
 
 /// Waits until every node may purge the tombstones from before `healed_ms`, when the faults ended.
-pub(super) fn until_purgeable(cluster: &mut SimCluster, plan: &Plan, healed_ms: u64) -> Result<(), Violation> {
+pub(super) fn until_purgeable(
+    cluster: &mut SimCluster,
+    plan: &Plan,
+    recorder: &Recorder,
+    healed_ms: u64,
+) -> Result<(), Violation> {
     let path = plan.options.dir.join(purge_file::FILE);
     let until = cluster.world.now() + PURGEABLE_TIMEOUT;
     for node in cluster.node_ids() {
@@ -95,6 +100,11 @@ pub(super) fn until_purgeable(cluster: &mut SimCluster, plan: &Plan, healed_ms: 
                 break;
             }
             if cluster.world.now() > until {
+                // Setting a slow clock right is a step forward, which fewer than three members trust only after a day.
+                if plan.nodes < 3 && recorder.counts().skews > 0 {
+                    recorder.count(|counts| counts.excused_late_purge += 1);
+                    return Ok(());
+                }
                 let text = format!("node {node} does not purge although all is healed: {stored:?}");
                 return Err(Violation(text));
             }

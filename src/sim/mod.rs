@@ -224,7 +224,7 @@ fn run_phases(
         until_idle(cluster, recorder, |_| {})?;
     }
     if let Some(deleted) = deleted {
-        deleter::until_purgeable(cluster, plan, healed_ms)?;
+        deleter::until_purgeable(cluster, plan, recorder, healed_ms)?;
         deleter::audit(cluster, plan, recorder, deleted);
         until_idle(cluster, recorder, |_| {})?;
     }

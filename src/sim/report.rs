@@ -146,6 +146,8 @@ pub(crate) struct Report {
     pub excused_slow_proposer: u64,
     /// The runs whose last membership changes were late only by the time that `MOVE_RATE` required.
     pub excused_move_rate: u64,
+    /// The runs in which fewer than three members had not purged in time after a step of a clock.
+    pub excused_late_purge: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
     pub trace: u64,
 }
@@ -222,6 +224,7 @@ impl Report {
         self.excused_membership_change += other.excused_membership_change;
         self.excused_forgotten_promise += other.excused_forgotten_promise;
         self.excused_move_rate += other.excused_move_rate;
+        self.excused_late_purge += other.excused_late_purge;
         self.excused_slow_proposer += other.excused_slow_proposer;
     }
 
