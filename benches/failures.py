@@ -7,8 +7,9 @@ Each kind of request is sent ten times a second through the first member and thr
 fails. After each step, the script prints the answers that were not a prompt 200, with the times at which their requests
 were sent. It runs in its own network and mount namespaces, and needs root, `ip` and `nft`.
 
-The cases python, node, go and rust freeze each member in turn under that client, with its default settings. They build
-and use the drivers of the clients' shared scenarios, and print the calls that failed or took longer than 2 s.
+The cases python, node, go and rust freeze and then kill each member in turn under that client, with its default
+settings. They build and use the drivers of the clients' shared scenarios, and print the calls that failed or took
+longer than 3 s. The exit code is 1 if a write that the client repeats has failed, or if a counter is not exact.
 """
 
 import argparse
@@ -44,9 +45,13 @@ INTERVAL_S = 0.1
 LANGUAGES = ["python", "node", "go", "rust"]
 # One call in this many is the first of a new client.
 CALLS_PER_NEW_CLIENT = 25
-DEADLINE_S = 2
-# A member is frozen for this long, and then all run for as long.
-FREEZE_S = 5
+DEADLINE_S = 3
+# A member is frozen or dead for this long, and then all run for as long.
+FAULT_S = 5
+# The calls that are under way within this time from the start of a fault are those that it can delay the most.
+ONSET_S = 0.3
+# The writes that a client repeats, and the counters to which each adds 1.
+REPEATED = {"increment": ["counter"], "transaction": ["left", "right"], "conditional put": []}
 
 # Each member runs in the Unix group of its number, by which these rules tell its connections from those of clients.
 MARK_LINKS = """
@@ -313,7 +318,7 @@ class Service:
 
     def run(self, calls_per_s: int) -> None:
         began = time.monotonic()
-        with ThreadPoolExecutor(calls_per_s * FREEZE_S) as threads:
+        with ThreadPoolExecutor(calls_per_s * FAULT_S) as threads:
             for number in count():
                 time.sleep(max(0, began + number / calls_per_s - time.monotonic()))
                 if not self.is_running:
@@ -330,6 +335,8 @@ class Service:
             ("increment", lambda: self.kv.incr("counter")),
             read,
             ("conditional put", lambda: self.kv.put(new, "1", condition="absent")),
+            read,
+            ("transaction", lambda: self.kv.transaction(*({"key": key, "by": 1} for key in REPEATED["transaction"]))),
         ]
         kind, action = mix[number % len(mix)]
         if number % CALLS_PER_NEW_CLIENT == 0:
@@ -349,44 +356,63 @@ class Service:
         finally:
             kv.close()
 
-    def report(self, freezes: list[float]) -> None:
+    def report(self, faults: list[float]) -> None:
         for kind in sorted({call.kind for call in self.calls}):
             calls = [call for call in self.calls if call.kind == kind]
             print(f"  {kind}: {len(calls)} calls, the slowest took {max(call.took for call in calls):.2f} s")
             offsets: dict[str, list[float]] = defaultdict(list)
             for call in calls:
                 if call.error or call.took > DEADLINE_S:
-                    offsets[call.error or "late"].append(min((call.began - at for at in freezes), key=distance))
+                    offsets[call.error or "late"].append(min((call.began - at for at in faults), key=distance))
             for outcome, times in sorted(offsets.items()):
-                print(f"    {outcome}: {len(times)}, begun {min(times):.2f} to {max(times):.2f} s into a freeze")
-        errors = [call.error for call in self.calls if call.kind == "increment"]
-        unknown = sum(error.startswith("UnknownOutcome") for error in errors)
-        value = int(self.kv.get("counter").value)
-        print(f"  the counter is {value}, after {errors.count('')} confirmed increments and {unknown} unknown ones")
+                print(f"    {outcome}: {len(times)}, begun {min(times):.2f} to {max(times):.2f} s into a fault")
+        repeated = [call for call in self.calls if call.kind in REPEATED]
+        times = sorted(call.took for call in repeated if any(-call.took < call.began - at < ONSET_S for at in faults))
+        p99 = times[len(times) * 99 // 100]
+        print(f"  repeated writes under way as a fault began: {len(times)}, of which 99 % took up to {p99:.2f} s")
+
+    def check(self) -> None:
+        is_exact = True
+        for kind, counters in REPEATED.items():
+            errors = [call.error for call in self.calls if call.kind == kind]
+            is_exact &= not any(errors)
+            for counter in counters:
+                value = int(self.kv.get(counter).value)
+                print(f"  {counter} is {value}, after {len(errors)} calls")
+                is_exact &= value == len(errors)
+        if not is_exact:
+            sys.exit("a write that the client repeats has failed, or a counter is not exact")
 
 
 def distance(offset_s: float) -> float:
-    """Returns how far a moment is from the middle of a freeze, given how long after its start it is."""
-    return abs(offset_s - FREEZE_S / 2)
+    """Returns how far a moment is from the middle of a fault, given how long after its start it is."""
+    return abs(offset_s - FAULT_S / 2)
 
 
-async def frozen_under(language: str, case: Case) -> None:
+async def faults_under(language: str, case: Case) -> None:
     await case.load()
     service = Service(language)
     running = asyncio.create_task(asyncio.to_thread(service.run, case.calls_per_s))
-    freezes = []
+    faults = []
     try:
         await asyncio.sleep(DEADLINE_S)
         for node in case.nodes.values():
             node.process.send_signal(signal.SIGSTOP)
-            freezes.append(time.monotonic())
-            await asyncio.sleep(FREEZE_S)
+            faults.append(time.monotonic())
+            await asyncio.sleep(FAULT_S)
             node.process.send_signal(signal.SIGCONT)
-            await asyncio.sleep(FREEZE_S)
+            await asyncio.sleep(FAULT_S)
+        for member in PORTS:
+            faults.append(time.monotonic())
+            case.nodes[member].kill()
+            await asyncio.sleep(FAULT_S)
+            case.start(member)
+            await asyncio.sleep(FAULT_S)
     finally:
         service.is_running = False
     await running
-    service.report(freezes)
+    service.report(faults)
+    service.check()
 
 
 def build_drivers(cases: list[str]) -> None:
@@ -409,7 +435,7 @@ async def command(*words: str) -> None:
 CASES: dict[str, Callable[[Case], Awaitable[None]]] = {
     case.__name__: case for case in (killed, frozen, lost_disk, full_disk, partition, lost_majority, rush)
 }
-CASES |= {language: partial(frozen_under, language) for language in LANGUAGES}
+CASES |= {language: partial(faults_under, language) for language in LANGUAGES}
 
 
 async def run_case(program: str, name: str, calls_per_s: int) -> None:

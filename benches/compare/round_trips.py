@@ -69,7 +69,7 @@ REQUESTS = {
 }
 # `kvstore bench` puts a new key here for each request.
 RECEIPT = "{{key}}"
-ORDER, SAME_TWO = "a bounded decrement and a receipt", "the same two keys"
+ORDER, SAME_TWO = "a bounded decrement and a new key", "the same two keys"
 STOCK = {"key": "stock", "by": -1, "min": -(10**15)}
 POPULAR = {
     ORDER: post("/txn", items=[STOCK, {"key": RECEIPT, "value": VALUE, "if": "absent"}]),

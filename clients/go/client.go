@@ -45,6 +45,7 @@ type Client struct {
 	cluster     *cluster
 	consistency Consistency
 	limits      limits
+	hasReceipts bool
 }
 
 // New returns a client that uses quorums, waits 10 s for a node and retries for 30 s. It connects with its first call.
@@ -53,7 +54,7 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{cluster, Quorum, limits{timeout: defaultTimeout, retryFor: defaultRetryFor}}, nil
+	return &Client{cluster, Quorum, limits{timeout: defaultTimeout, retryFor: defaultRetryFor}, true}, nil
 }
 
 // WithTimeout returns a client on the same connections that waits this long for the answer of one node. The timeout
@@ -76,6 +77,15 @@ func (c *Client) WithRetryFor(retryFor time.Duration) *Client {
 func (c *Client) WithConsistency(level Consistency) *Client {
 	other := *c
 	other.consistency = level
+	return &other
+}
+
+// WithReceipts returns a client on the same connections that does or does not give a random idempotency key to
+// increments, transactions and conditional writes. By default it does, so that it can repeat them. Without a key they
+// cost less, but fail with [ErrUnknownOutcome] if their answer is lost.
+func (c *Client) WithReceipts(hasReceipts bool) *Client {
+	other := *c
+	other.hasReceipts = hasReceipts
 	return &other
 }
 
@@ -163,10 +173,10 @@ func (c *Client) Expire(ctx context.Context, key string, ttl time.Duration, opti
 	return c.writeVersion(ctx, r)
 }
 
-// Incr adds to a counter, and returns its new value. A key without a value counts as 0. It takes [If], [Min], [Max]
-// and [TTL], which applies only if this creates the counter.
+// Incr adds to a counter, and returns its new value. A key without a value counts as 0. It takes [If], [Min], [Max],
+// [IdempotencyKey] and [TTL], which applies only if this creates the counter.
 func (c *Client) Incr(ctx context.Context, key string, by int64, options ...Option) (int64, error) {
-	r, err := c.atLeastQuorum().newWrite("/incr", key, options, "If", "Min", "Max", "TTL")
+	r, err := c.atLeastQuorum().newWrite("/incr", key, options, "If", "Min", "Max", "TTL", "IdempotencyKey")
 	if err != nil {
 		return 0, err
 	}
@@ -223,6 +233,9 @@ func (c *Client) writeVersion(ctx context.Context, r *request) (string, error) {
 func (c *Client) send(ctx context.Context, r *request) (*answer, error) {
 	if c.limits.timeout <= 0 {
 		return nil, invalid("the timeout must be above zero")
+	}
+	if c.hasReceipts && r.needsReceipt() {
+		return c.cluster.sendOnce(ctx, r, c.limits)
 	}
 	return c.cluster.send(ctx, r, c.limits)
 }

@@ -194,7 +194,7 @@ func TestWrongArgumentsSendNothing(t *testing.T) {
 		errorOf(kv.Put(ctx, "a", nil, If(Absent), If(Present))),
 		errorOf(kv.Put(ctx, "a", nil, Min(0))),
 		errorOf(kv.Put(ctx, "a", nil, Option{})),
-		errorOf(kv.Incr(ctx, "a", 1, IdempotencyKey("once"))),
+		kv.Batch(ctx, nil, IdempotencyKey("once")),
 		errorOf(kv.Expire(ctx, "a", -time.Second)),
 		errorOf(kv.Lock(ctx, "a", time.Second)),
 		errorOf(kv.Lock(ctx, "a", Forever)),

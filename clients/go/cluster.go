@@ -128,12 +128,13 @@ func (c *cluster) isAnswering(n *node) bool {
 }
 
 // nodeForWrite returns the best node. If that may be frozen, it returns the first that answers a probe instead,
-// because a write that was sent to a frozen node cannot be repeated.
-func (c *cluster) nodeForWrite(ctx context.Context, l limits, leaveQueues func()) (*node, *Error) {
+// because a plain write that was sent to a frozen node cannot be repeated. Any other needs the node's time, so even a
+// single node must have answered.
+func (c *cluster) nodeForWrite(ctx context.Context, r *request, l limits, leaveQueues func()) (*node, *Error) {
 	l.outlivesCaller = false
 	for probes := 1; ; probes++ {
 		n := c.bestNode()
-		if c.isAnswering(n) || !c.hasSeveralNodes() {
+		if c.isAnswering(n) || !c.hasSeveralNodes() && (r.repeats == nil || n.health().hasAnswered()) {
 			return n, nil
 		}
 		answer, failure := c.race(ctx, n, readyRequest, l, leaveQueues)

@@ -38,6 +38,7 @@ type driverOptions struct {
 	Value                                              *driverBytes
 	Limit, PageRows                                    int
 	Reverse, Delete                                    bool
+	Receipts                                           *bool
 	TLS                                                *struct{ CA string }
 }
 
@@ -176,7 +177,7 @@ func (d *driver) call(kv *Client, method string, args []json.RawMessage, o drive
 		for _, fields := range decode[[]driverOptions](args[0]) {
 			items = append(items, fields.item())
 		}
-		results, err := kv.Transaction(ctx, items...)
+		results, err := kv.TransactionWith(ctx, items, o.options()...)
 		return encodeResults(results), err
 	case "scan":
 		keys := Range{key(), o.Start, o.End, o.After, o.Reverse, o.Limit, o.PageRows}
@@ -220,6 +221,9 @@ func (o driverOptions) configure(kv *Client) *Client {
 	}
 	if o.RetryForMs != nil {
 		kv = kv.WithRetryFor(milliseconds(*o.RetryForMs))
+	}
+	if o.Receipts != nil {
+		kv = kv.WithReceipts(*o.Receipts)
 	}
 	if o.Consistency != "" {
 		kv = kv.WithConsistency(Consistency(o.Consistency))

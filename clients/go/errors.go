@@ -49,7 +49,7 @@ type Error struct {
 	cause error
 	// version is that of the key after a false condition.
 	version string
-	// isHedged is true if the request had further attempts at the same time. Of writes, only those of a lease have.
+	// isHedged is true if the request had further attempts at the same time.
 	isHedged bool
 }
 

@@ -38,11 +38,13 @@ type race struct {
 	// end makes isOver known, and ends the attempts that have lost.
 	end      func()
 	isHedged bool
+	// probedAt is when the nodes of an overdue write were probed, or zero.
+	probedAt time.Time
 	answer   *answer
 	failure  *Error
 }
 
-// race sends a request to the first node. If that is slow, it sends a read, or a write of a lease, to others too.
+// race sends a request to the first node. If that is slow, it sends it to others too, unless that is unsafe.
 func (c *cluster) race(ctx context.Context, first *node, r *request, l limits, leaveQueues func()) (*answer, *Error) {
 	if !l.isForLease() && !c.hasSeveralNodes() {
 		return first.send(ctx, r, l, nil)
@@ -58,7 +60,12 @@ func (c *cluster) race(ctx context.Context, first *node, r *request, l limits, l
 	race.mu.Lock()
 	race.timer = time.AfterFunc(race.interval(), race.check)
 	race.mu.Unlock()
-	race.run(first)
+	if l.outlivesCaller {
+		// Nothing ends such an attempt early, not even the success of a hedge.
+		go race.run(first)
+	} else {
+		race.run(first)
+	}
 	<-done
 	return race.answer, race.failure
 }
@@ -125,7 +132,7 @@ func (r *race) advance() *node {
 	if r.limits.isForLease() {
 		// A single address may be that of a proxy, or only the connection may be broken.
 		next = cmp.Or(next, r.cluster.bestNode())
-	} else if next == nil || r.request.isWrite || r.mustSpare(next) {
+	} else if next == nil || r.request.isWrite && (r.request.repeats == nil || !r.ignoresProbes()) || r.mustSpare(next) {
 		return nil
 	} else if r.request != readyRequest && !r.cluster.hedges.take() {
 		// Probes need no budget, because writes wait for them, and they cost a node almost nothing.
@@ -133,6 +140,25 @@ func (r *race) advance() *node {
 	}
 	r.running, r.isHedged = append(r.running, next), true
 	return next
+}
+
+// ignoresProbes probes the nodes of a write if they are quiet, and reports whether they ignored the previous probes.
+// A second attempt competes with the first for its keys, so a node that is only slow keeps the write.
+func (r *race) ignoresProbes() bool {
+	areQuietSince := func(since time.Time) bool {
+		return !slices.ContainsFunc(r.running, func(n *node) bool { return n.health().answeredAt.After(since) })
+	}
+	if probedAt := r.probedAt; !probedAt.IsZero() {
+		r.probedAt = time.Time{}
+		return areQuietSince(probedAt)
+	}
+	if areQuietSince(time.Now().Add(-overdueAfter)) {
+		r.probedAt = time.Now()
+		for _, n := range r.running {
+			n.probe(r.cluster.untilClosed(), probeTimeout, nil)
+		}
+	}
+	return false
 }
 
 // mustSpare reports whether the Retry-After of a refusal still applies to the node.

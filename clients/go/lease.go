@@ -193,9 +193,10 @@ type claim struct {
 }
 
 func (c *Client) newClaim(row Row, s schedule) *claim {
-	client := *c
+	// From the receipt, a hedge learns that another attempt has succeeded.
+	client := c.WithReceipts(true)
 	client.limits = limits{timeout: c.limits.timeout, leaseHedgeAfter: s.hedgeAfter}
-	return &claim{client: &client, schedule: s, row: row}
+	return &claim{client: client, schedule: s, row: row}
 }
 
 // delete tries to delete the key until open ends, or until it has expired.
@@ -223,8 +224,7 @@ func (c *claim) whileHeld(ctx context.Context, write func(...Option) error) erro
 	for backoff := firstBackoff; ; backoff = min(2*backoff, longestBackoff, c.schedule.hedgeAfter) {
 		err := c.findVersion(ctx)
 		if err == nil {
-			// With the idempotency key, a hedge learns that another attempt has succeeded.
-			err = write(If(Unchanged(c.row)), IdempotencyKey(fmt.Sprintf("%016x", rand.Uint64())))
+			err = write(If(Unchanged(c.row)))
 		}
 		if err == nil || errors.Is(err, ErrLeaseLost) {
 			return err

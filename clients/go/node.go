@@ -43,6 +43,8 @@ type node struct {
 
 type health struct {
 	answeredAt, failedAt, probedAt time.Time
+	// date is the header Date of the last answer.
+	date string
 	// isOverdue is true while an overdue attempt is under way.
 	isOverdue bool
 	// isSilent is true if an attempt has failed without an answer, or was given up when it was overdue, until the next
@@ -68,6 +70,15 @@ func (h health) isBetterThan(other health) bool {
 
 func (h health) hasAnswered() bool {
 	return !h.answeredAt.IsZero()
+}
+
+// clock returns the node's time, up to a second ahead. Only if a proxy removes Date is it this machine's time.
+func (h health) clock() time.Time {
+	date, err := http.ParseTime(h.date)
+	if err != nil {
+		return time.Now()
+	}
+	return date.Add(time.Second + time.Since(h.answeredAt))
 }
 
 func (h health) isDoubtful() bool {
@@ -193,7 +204,8 @@ func (a *attempt) exchange(ctx context.Context, c *conn) (*answer, error) {
 	response, err := c.send(a.request.toHTTP(n.host, n.header), a.limits.timeout)
 	var result *answer
 	if err == nil {
-		n.update(func(h *health) { h.answeredAt, h.isSilent, h.untrusted = time.Now(), false, nil })
+		date := response.Header.Get("Date")
+		n.update(func(h *health) { h.answeredAt, h.date, h.isSilent, h.untrusted = time.Now(), date, false, nil })
 		a.stopWaiting()
 		if a.request.isWatch && response.StatusCode == http.StatusOK {
 			// If the context has ended, the first read of the stream fails.

@@ -92,7 +92,7 @@ func Max(bound int64) Option {
 	return Option{name: "Max", parameter: "max", value: number(bound)}
 }
 
-// IdempotencyKey lets a node recognise a call that you repeat after [ErrUnknownOutcome].
+// IdempotencyKey lets a write take effect once, even if you call it again within a day, as after [ErrUnknownOutcome].
 func IdempotencyKey(key string) Option {
 	if key == "" || strings.ContainsFunc(key, func(r rune) bool { return r < ' ' || r > '~' }) {
 		return Option{err: invalid("an idempotency key must consist of printable ASCII characters")}

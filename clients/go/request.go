@@ -24,6 +24,8 @@ type request struct {
 	isWatch bool
 	// lockedKeys are those for which a node makes the request wait behind other transactions and conditional writes.
 	lockedKeys []string
+	// repeats is set for a write that may be sent again, even if an attempt may have been applied.
+	repeats *repeats
 }
 
 var readyRequest = &request{path: "/ready"}

@@ -85,9 +85,9 @@ func (c *cluster) attempt(ctx context.Context, r *request, l limits, startedAt t
 	if !r.isWrite {
 		return c.race(ctx, n, r, l, leaveQueues)
 	}
-	// A write is not hedged, but it can change its node for as long as it was not sent.
+	// Any write can change its node for as long as it was not sent.
 	for movesLeft := len(c.allNodes()) - 1; ; movesLeft-- {
-		chosen, failure := c.nodeForWrite(ctx, l, leaveQueues)
+		chosen, failure := c.nodeForWrite(ctx, r, l, leaveQueues)
 		if failure != nil {
 			return nil, failure
 		}
@@ -96,7 +96,9 @@ func (c *cluster) attempt(ctx context.Context, r *request, l limits, startedAt t
 		if movesLeft > 0 && !l.isForLease() {
 			ofWrite.hasAlternative = func() bool { return c.hasHealthyNodeBesides(chosen) }
 		}
-		answer, failure := c.race(ctx, n, r, ofWrite, leaveQueues)
+		answer, failure := r.repeats.attempt(r, n, func(r *request) (*answer, *Error) {
+			return c.race(ctx, n, r, ofWrite, leaveQueues)
+		})
 		if failure == nil || failure.cause != errMovedOn {
 			return answer, failure
 		}

@@ -25,6 +25,8 @@ type line struct {
 	Base64       []byte
 	Ends         int64
 	End          bool
+	// Bytes replaces a value that was too large to be included.
+	Bytes *int64
 }
 
 func (l line) hasValue() bool {

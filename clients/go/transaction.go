@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"maps"
+	"slices"
 )
 
 // An Item is one step of a transaction or a batch.
@@ -94,12 +95,20 @@ func (a *answer) results(lines []line) []Result {
 // Transaction applies all items or none, and returns their results in the same order. After [ErrConditionFailed], the
 // [Error] lists the items that have failed. A transaction that only reads is retried like any read.
 func (c *Client) Transaction(ctx context.Context, items ...Item) ([]Result, error) {
+	return c.TransactionWith(ctx, items)
+}
+
+// TransactionWith is like [Client.Transaction], and takes [IdempotencyKey].
+func (c *Client) TransactionWith(ctx context.Context, items []Item, options ...Option) ([]Result, error) {
 	body, err := encodeItems(items, transactionOptions)
 	if err != nil {
 		return nil, err
 	}
 	r := c.atLeastQuorum().newRequest("/txn")
 	r.body = body
+	if err := r.apply(options, "IdempotencyKey"); err != nil {
+		return nil, err
+	}
 	for _, item := range items {
 		if item.action != "" {
 			r.isWrite = true
@@ -113,6 +122,9 @@ func (c *Client) Transaction(ctx context.Context, items ...Item) ([]Result, erro
 	var decoded struct{ Items []line }
 	if err := json.Unmarshal(answer.body, &decoded); err != nil {
 		return nil, malformed(r, err)
+	}
+	if slices.ContainsFunc(decoded.Items, func(l line) bool { return l.Bytes != nil }) {
+		return nil, unanswered(r, "the transaction was applied, but the values that it has read were lost", nil)
 	}
 	return answer.results(decoded.Items), nil
 }

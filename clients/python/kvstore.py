@@ -4,8 +4,8 @@
     kv.put("greeting", "hello")
     print(kv.get("greeting"))
 
-Requests use quorum consistency, and move on to the next node if one fails. A write is repeated only if it has certainly
-not been applied; otherwise it raises UnknownOutcome. docs/recipes.md shows what to do then.
+Requests use quorum consistency, and move on to the next node if one fails. Increments, transactions and conditional
+writes are repeated too, and take effect at most once. Other writes raise UnknownOutcome if their answer is lost.
 """
 
 import base64
@@ -31,8 +31,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from email.utils import mktime_tz, parsedate_tz
 from enum import Enum
-from functools import cache
+from functools import cache, partial
 from http.client import HTTPException, HTTPResponse
 from typing import Any, TypeVar, cast
 from urllib.parse import SplitResult, quote_plus, urlencode, urlsplit
@@ -40,6 +41,7 @@ from uuid import UUID
 from weakref import WeakSet, WeakValueDictionary
 
 Json = dict[str, Any]
+Answer = tuple[HTTPResponse, bytes]
 Query = Mapping[str, str | int | None]
 # A key of bytes must be UTF-8. Other objects stand for their text, except None, containers, rows and those with none.
 Key = str | bytes | int | UUID
@@ -51,7 +53,7 @@ Duration = str | float | timedelta
 HEARTBEAT_SILENCE_SECONDS = 4.0
 # A call is overdue once it has had no response for this long. Other nodes are then preferred, and a read is hedged.
 OVERDUE_SECONDS = 0.3
-# A hedge sends a read to a further node. A client saves up to this many, and earns them by its calls and with time.
+# A hedge sends a call to a further node. A client saves up to this many, and earns them by its calls and with time.
 HEDGE_BURST = 100
 CALLS_PER_HEDGE = 50
 HEDGES_PER_SECOND = 1
@@ -59,6 +61,8 @@ HEDGES_PER_SECOND = 1
 CONNECT_SECONDS = 3.0
 # If an address of a name has not accepted a connection after this time, the next is tried too.
 NEXT_ADDRESS_SECONDS = 0.25
+# A node refuses an X-KV-Until that is over a day ahead. This leaves a minute for the differences between the clocks.
+UNTIL_SECONDS_MAX = 24 * 3600 - 60
 FIRST_PAUSE_SECONDS = 0.02
 LONGEST_PAUSE_SECONDS = 1.0
 # A client may have this many failed retries at once, and then RETRIES_PER_SECOND.
@@ -100,6 +104,11 @@ HEAD_BYTES_MAX = 128 * 1024
 RECEIVE_BYTES = 64 * 1024
 # The system call poll takes its timeout as 31 bits of milliseconds.
 WAIT_SECONDS_MAX = 2_000_000
+
+# The errors that all attempts of a write with an idempotency key get alike.
+SETTLING_CODES = ("unmatched", "out_of_bounds", "not_found", "not_an_integer", "overflow")
+# The errors with which a write's idempotency key is refused while a member runs 0.18.0.
+NO_RECEIPT_CODES = ("no_receipts", "unknown_header", "bad_condition")
 
 _log = logging.getLogger("kvstore")
 
@@ -156,6 +165,10 @@ class Client:
 
     `timeout` is the seconds to wait for one node, and `retry_for` the seconds after which no further attempt begins.
     `tls` is the context for https:// URLs, such as ssl.create_default_context(cafile="ca.pem").
+
+    Increments, transactions and conditional writes get a random idempotency key, so that they can be repeated. With
+    `receipts=False` they cost less, but raise UnknownOutcome if their answer is lost. A write with an `idempotency_key`
+    of your own takes effect once even if you call it again within a day.
     """
 
     def __init__(
@@ -166,6 +179,7 @@ class Client:
         timeout: float = 10,
         retry_for: float = 30,
         tls: ssl.SSLContext | None = None,
+        receipts: bool = True,
     ) -> None:
         self._headers = {"Accept": "application/json"}
         if token:
@@ -174,6 +188,7 @@ class Client:
         self._consistency = consistency
         self._timeout = timeout
         self._retry_for = retry_for
+        self._receipts = receipts
 
     def __enter__(self) -> "Client":  # noqa: PYI034, because Python 3.10 lacks typing.Self.
         return self
@@ -186,7 +201,12 @@ class Client:
         self._cluster.close()
 
     def with_options(
-        self, *, consistency: str | None = None, timeout: float | None = None, retry_for: float | None = None
+        self,
+        *,
+        consistency: str | None = None,
+        timeout: float | None = None,
+        retry_for: float | None = None,
+        receipts: bool | None = None,
     ) -> "Client":
         """Returns a client with other options. It shares the nodes and connections, so closing either closes both."""
         if timeout is not None and timeout <= 0:
@@ -195,6 +215,7 @@ class Client:
         client._consistency = self._consistency if consistency is None else consistency
         client._timeout = self._timeout if timeout is None else timeout
         client._retry_for = self._retry_for if retry_for is None else retry_for
+        client._receipts = self._receipts if receipts is None else receipts
         return client
 
     def set_nodes(self, nodes: Sequence[str]) -> None:
@@ -230,7 +251,7 @@ class Client:
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
     ) -> str:
-        """Writes a value, and returns its version. A repeated call is recognised by its `idempotency_key`."""
+        """Writes a value, and returns its version."""
         item = {"key": _key(key), "base64": _base64(value)}
         query = {"if": condition, "ttl": _duration(ttl), "consistency": self._consistency}
         locked_keys = [item["key"]] if condition is not None or ttl == "keep" else []
@@ -268,10 +289,12 @@ class Client:
         maximum: int | None = None,
         ttl: Duration | None = None,
         condition: str | None = None,
+        idempotency_key: str | None = None,
     ) -> int:
         """Adds to a counter, and returns its new value. `ttl` applies only if this creates the counter."""
         query: Query = {"key": _key(key), "by": by, "min": minimum, "max": maximum, "ttl": _duration(ttl)}
-        _, body = self._request("POST", "/incr", {**query, "if": condition, "consistency": self._at_least_quorum()})
+        query = {**query, "if": condition, "consistency": self._at_least_quorum()}
+        _, body = self._request("POST", "/incr", query, None, idempotency_key)
         return int(body)
 
     def expire(
@@ -287,12 +310,14 @@ class Client:
             raise
         return response.headers["X-KV-Version"]
 
-    def transaction(self, *items: Json) -> list[Json]:
+    def transaction(self, *items: Json, idempotency_key: str | None = None) -> list[Json]:
         """Applies all items or none, and returns their results. docs/transactions.md describes both."""
         encoded = [_transaction_item(item) for item in items]
         written = [item.get("key", "") for item in encoded if item.keys() - {"key", "if"}]
-        _, body = self._request("POST", "/txn", {}, {"items": encoded}, locked_keys=written, only_reads=not written)
+        _, body = self._request("POST", "/txn", {}, {"items": encoded}, idempotency_key, written, not written)
         results: list[Json] = json.loads(body)["items"]
+        if any("bytes" in result for result in results):
+            raise UnknownOutcome("the transaction was applied, but the values that it has read were lost")
         return results
 
     def scan(
@@ -383,14 +408,17 @@ class Client:
         idempotency_key: str | None = None,
         locked_keys: Sequence[str] = (),
         only_reads: bool = False,
-    ) -> tuple[HTTPResponse, bytes]:
+    ) -> Answer:
         if idempotency_key is not None and not idempotency_key.isprintable():
             raise ValueError("an idempotency key must consist of printable characters")
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers if idempotency_key is None else {**self._headers, "Idempotency-Key": idempotency_key}
         is_write = method != "GET" and not only_reads
         request = _Request(method, _target(path, query), data, headers, is_write, locked_keys)
-        return self._cluster.send(request, self._timeout, self._retry_for)
+        send = partial(self._cluster.send, timeout=self._timeout, retry_for=self._retry_for)
+        if is_write and self._receipts and (idempotency_key is not None or locked_keys or path == "/incr"):
+            return _Repeats(idempotency_key, self._retry_for + self._timeout).run(request, send)
+        return send(request)
 
     def _at_least_quorum(self) -> str:
         return "all" if self._consistency == "all" else "quorum"
@@ -407,13 +435,50 @@ class _Request:
     locked_keys: Sequence[str] = ()
     # The caller reads the body of the response line by line. Such a request is never overdue.
     is_watch: bool = False
+    repeats: "_Repeats | None" = None
 
-    def encoded(self, host: str) -> bytes:
-        fields = {"Host": host, "Accept-Encoding": "identity", **self.headers}
+    def encoded(self, node: "_Node") -> bytes:
+        fields = {"Host": node.host_header, "Accept-Encoding": "identity", **self.headers}
+        if self.repeats:
+            fields |= self.repeats.headers(node)
         if self.method == "POST":
             fields["Content-Length"] = str(len(self.data or b""))
         lines = [f"{self.method} {self.target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
         return "\r\n".join([*lines, "", ""]).encode("latin-1") + (self.data or b"")
+
+
+class _Repeats:
+    """The attempts of a write with an idempotency key. The nodes apply at most one, and give all the same answer."""
+
+    def __init__(self, own_key: str | None, seconds: float) -> None:
+        self._key = secrets.token_hex(16) if own_key is None else own_key
+        self._seconds = min(seconds, UNTIL_SECONDS_MAX) if own_key is None else UNTIL_SECONDS_MAX
+        self._until_ms = 0
+        # True once an attempt may have been applied without the client's knowledge, or may still be.
+        self.is_in_doubt = False
+
+    def run(self, request: _Request, send: Callable[[_Request], Answer]) -> Answer:
+        try:
+            return send(replace(request, repeats=self))
+        except Error as error:
+            # Only an answer that the receipt holds says anything about the other attempts.
+            if self.is_in_doubt and error.code not in SETTLING_CODES:
+                raise UnknownOutcome(f"an attempt has an unknown outcome, and then: {error}", error.code) from error
+            if error.code not in NO_RECEIPT_CODES:
+                raise
+        # A member runs a release without receipts, so the write must not be repeated.
+        return send(request)
+
+    def headers(self, node: "_Node") -> dict[str, str]:
+        """The time limit stays fixed once an attempt is in doubt, so that none can outlast that one's receipt."""
+        if not self.is_in_doubt:
+            self._until_ms = round(1000 * (node.clock() + self._seconds))
+        return {"Idempotency-Key": self._key, "X-KV-Until": str(self._until_ms)}
+
+    def as_retry(self, error: UnknownOutcome) -> Unavailable:
+        """Returns an error after which the write is sent again. An attempt that is too late is not applied itself."""
+        self.is_in_doubt |= error.code != "too_late"
+        return Unavailable(str(error), error.code)
 
 
 class _Cluster:
@@ -452,7 +517,7 @@ class _Cluster:
         for node in self._nodes:
             node.close_idle()
 
-    def send(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
+    def send(self, request: _Request, timeout: float, retry_for: float) -> Answer:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         called_at = time.monotonic()
         self._hedges.add(1 / CALLS_PER_HEDGE)
@@ -465,7 +530,7 @@ class _Cluster:
             self._patience.record_interruption(called_at)
             raise
 
-    def _retry(self, request: _Request, timeout: float, retry_for: float) -> tuple[HTTPResponse, bytes]:
+    def _retry(self, request: _Request, timeout: float, retry_for: float) -> Answer:
         times_closed = self._times_closed
         self.rebalance(timeout)
         started_at = time.monotonic()
@@ -504,9 +569,7 @@ class _Cluster:
         # The random part keeps clients that have failed together from coming back together.
         return max(0, retry_at - time.monotonic()) + random.uniform(0, backoff)
 
-    def _attempt(
-        self, request: _Request, timeout: float, started_at: float, queue_deadline: float
-    ) -> tuple[HTTPResponse, bytes]:
+    def _attempt(self, request: _Request, timeout: float, started_at: float, queue_deadline: float) -> Answer:
         while True:
             queued_at = time.monotonic()
             with self._turn(request, queue_deadline) as end_turn:
@@ -532,26 +595,28 @@ class _Cluster:
 
     def read(self, request: _Request, timeout: float, is_wanted: Callable[[], bool] = lambda: True) -> "_Exchange":
         """Sends a read to the best node. While no answer comes, it asks the others too, as far as the budget allows."""
-        untried = self._ranked_nodes()
         with self._race(request, timeout) as race:
-            race.add(untried.pop(0))
+            race.add(self._best_node())
             while not (winner := race.wait()):
                 if not race.exchanges or not is_wanted():
                     raise race.failure
-                is_overdue = all(exchange.is_overdue() for exchange in race.exchanges)
-                if untried and is_overdue and self._hedges.take():
-                    untried.sort(key=self._rank)
-                    race.add(untried.pop(0))
+                self._hedge(race)
             return winner
+
+    def _hedge(self, race: "_Race") -> None:
+        """Asks one more node, if all that were asked are overdue and the budget allows it."""
+        untried = [node for node in self._ranked_nodes() if node not in race.asked]
+        if untried and all(exchange.is_overdue() for exchange in race.exchanges) and self._hedges.take():
+            race.add(untried[0])
 
     def _write(
         self, request: _Request, timeout: float, end_turn: Callable[[], None], may_move: bool = True
     ) -> "_Exchange":
         """Sends a write to a node that answers. If connecting is overdue, it chooses once more."""
-        node = self._node_for_write(timeout)
+        node = self._node_for_write(timeout, needs_clock=request.repeats is not None)
         with self._race(request, timeout) as race:
             exchange = race.add(node)
-            while not race.wait():
+            while not (winner := race.wait()):
                 if not race.exchanges:
                     raise race.failure
                 if len(self._nodes) == 1:
@@ -561,14 +626,25 @@ class _Cluster:
                 if node.is_quiet():
                     # The next writes of the key can go to another node.
                     end_turn()
+                if request.repeats and all(self._ignores_probe(other.node, timeout) for other in race.exchanges):
+                    self._hedge(race)
             else:
-                return exchange
+                return winner
         return self._write(request, timeout, end_turn, may_move=False)
 
-    def _node_for_write(self, timeout: float) -> "_Node":
+    def _ignores_probe(self, node: "_Node", timeout: float) -> bool:
+        """A second attempt competes with the first for its keys, so a node that is only slow keeps the write."""
+        if node.is_quiet() and not node.is_silent:
+            with self._race(self._probe, timeout) as race:
+                race.add(node)
+                race.wait()
+        return node.is_quiet()
+
+    def _node_for_write(self, timeout: float, needs_clock: bool) -> "_Node":
         """Returns the best node if it is known to answer. Otherwise, it probes one node after the other."""
         untried = self._ranked_nodes()
-        if len(untried) == 1 or self._is_answering(untried[0]):
+        is_only_choice = len(untried) == 1 and (untried[0].has_answered() or not needs_clock)
+        if is_only_choice or self._is_answering(untried[0]):
             return untried[0]
         with self._race(self._probe, timeout) as race:
             while untried or race.exchanges:
@@ -865,10 +941,14 @@ class _Race:
         self._timeout = timeout
         # Those that are still under way.
         self.exchanges: list[_Exchange] = []
+        self.asked: list[_Node] = []
         self.winner: _Exchange | None = None
         self.failure = Unavailable("no node has answered")
 
     def add(self, node: "_Node") -> "_Exchange":
+        if self.asked and self._request.repeats:
+            self._request.repeats.is_in_doubt = True
+        self.asked.append(node)
         exchange = _Exchange(node, self._request, self._timeout)
         self.exchanges.append(exchange)
         return exchange
@@ -884,6 +964,10 @@ class _Race:
                     self.winner = exchange
                 except Unavailable as error:
                     self.failure = error
+                except UnknownOutcome as error:
+                    if not self._request.repeats:
+                        raise
+                    self.failure = self._request.repeats.as_retry(error)
                 self.exchanges.remove(exchange)
                 return self.winner
             now = time.monotonic()
@@ -903,7 +987,7 @@ class _Exchange:
         self.was_sent = False
         self.body = b""
         self._request = request
-        self._unsent = memoryview(request.encoded(node.host_header))
+        self._unsent = memoryview(request.encoded(node))
         self._timeout = timeout
         # When the exchange began, or a part of its response last arrived.
         self.waiting_since = time.monotonic()
@@ -941,7 +1025,7 @@ class _Exchange:
             self.connection.reset()
             raise
         self._has_ended = True
-        self.node.mark_answered()
+        self.node.mark_answered(self.response.getheader("Date", ""))
         if not is_streaming:
             self.node.keep_idle(self.connection, self.response.will_close)
         return self._check_status()
@@ -1257,6 +1341,8 @@ class _Node:
         self.host_header = url.netloc if url.netloc.isascii() else f"{self._host.encode('idna').decode()}:{self._port}"
         self.origin = (url.scheme, url.netloc)
         self.answered_at = -math.inf
+        # The header Date of the last answer.
+        self._date = ""
         self.failed_at = -math.inf
         self.is_failing = False
         self.is_silent = False
@@ -1271,6 +1357,7 @@ class _Node:
         self.pending = set()
         self._is_opening_spare = False
         self.answered_at = -math.inf
+        self._date = ""
 
     def has_answered(self) -> bool:
         return self.answered_at > -math.inf
@@ -1283,8 +1370,14 @@ class _Node:
     def is_quiet(self) -> bool:
         return time.monotonic() >= self.answered_at + OVERDUE_SECONDS
 
-    def mark_answered(self) -> None:
+    def clock(self) -> float:
+        """Returns the node's time, up to a second ahead. Only if a proxy removes Date is it this machine's time."""
+        date = parsedate_tz(self._date)
+        return mktime_tz(date) + 1 + time.monotonic() - self.answered_at if date else time.time()
+
+    def mark_answered(self, date: str) -> None:
         self.answered_at = time.monotonic()
+        self._date = date
         self.is_failing = False
         self.is_silent = False
 

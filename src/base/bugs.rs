@@ -342,6 +342,22 @@ pub(crate) enum Bug {
     ScanShowsMinorityRow,
     /// A majority scan shows a row although a replica has promised a higher ballot.
     ScanIgnoresPromise,
+    /// A request with an `Idempotency-Key` is applied after its `X-KV-Until`.
+    UntilIgnored,
+    /// That time is checked only when the request arrives, and not when it is evaluated.
+    UntilCheckedOnArrival,
+    /// A receipt expires at `X-KV-Until`, although a slower clock still allows an attempt.
+    ReceiptHasNoMargin,
+    /// A rejection leaves no receipt, so a later attempt can succeed.
+    RejectionHasNoReceipt,
+    /// A member of a group does not see the receipts of those before it.
+    GroupIgnoresOwnReceipts,
+    /// A transaction with a receipt commits without raising its locks, so a later plain write can lie below it.
+    LocksNotRaised,
+    /// A simulated client reports `too_late` as a write that was not applied.
+    TooLateTakenForNotApplied,
+    /// A simulated client repeats a write without an `Idempotency-Key`.
+    RepeatedWithoutKey,
 }
 
 thread_local! {

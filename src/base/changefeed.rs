@@ -12,7 +12,7 @@ pub(crate) mod durable;
 use self::durable::{DurableRequest, DurableResponse};
 use super::hash::KeyHash;
 use super::hash::partitioner::{Partitioner, PlacementHash};
-use super::record::{Entry, RESERVED_KEY_BYTE, Row, State};
+use super::record::{Entry, RECEIPT_KEY_BYTE, Row, State};
 use super::rows::Rows;
 use super::slices::Slices;
 use super::version::Version;
@@ -101,12 +101,12 @@ impl WatchedKeys {
         }
     }
 
-    /// The inclusive upper bound of these keys, which is below all transaction records.
+    /// The inclusive upper bound of these keys, which is below all receipts and transaction records.
     pub(crate) fn last(&self) -> Box<[u8]> {
         // Keys are UTF-8, in which the byte 0xff never occurs.
         let suffix: &[u8] = if self.exact { b"" } else { b"\xff" };
         let last = [&self.prefix, suffix].concat();
-        last.min(vec![RESERVED_KEY_BYTE]).into()
+        last.min(vec![RECEIPT_KEY_BYTE]).into()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Pure. Conditional writes (compare-and-set): the condition, and the write that depends on it.
 
 pub(crate) mod proposal;
+pub(crate) mod receipt;
 pub(crate) mod record;
 pub(crate) mod transaction;
 

@@ -42,6 +42,16 @@ pub(crate) const CORE_FULL_PERCENT_MIN: u64 = 90;
 pub(crate) const CORE_WAITING_PERCENT_MIN: u64 = 25;
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
+/// How long a receipt lasts without `X-KV-Until`, and how far ahead that time may be. A later one gets 400.
+pub(crate) const RECEIPT_LIFETIME: Duration = Duration::from_hours(24);
+/// How long a receipt lasts after `X-KV-Until`. The clocks of the nodes must differ by less.
+pub(crate) const RECEIPT_MARGIN: Duration = Duration::from_mins(1);
+/// The age of an intent at which the receipt that it stands for has expired.
+pub(crate) const RECEIPT_AGE_MAX: Duration = RECEIPT_LIFETIME.saturating_add(RECEIPT_MARGIN.saturating_mul(2));
+/// The maximum total length of the values that were read, in a receipt. Others show only their length.
+pub(crate) const RECEIPT_VALUES_BYTES_MAX: usize = TRANSACTION_REJECTION_BYTES_MAX;
+/// On a full disk, receipts may take the space that is kept for deletions, divided by this number.
+pub(crate) const RECEIPT_SPACE_DIVISOR: u64 = 4;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.
 pub(crate) const WAITING_PER_KEY_MAX: usize = 256;
 /// An increment gets 503 if this many requests are queued for its key. Increments share rounds, so they do not count
@@ -74,9 +84,10 @@ pub(crate) const TRANSACTION_ITEMS_MAX: usize = 256;
 pub(crate) const TRANSACTION_WRITE_BYTES_MAX: usize = 8 << 20;
 /// The maximum total length of the values that a transaction reads. One that reads more is aborted.
 pub(crate) const TRANSACTION_READ_BYTES_MAX: usize = 16 << 20;
-/// The maximum length of a transaction record: the new values, and each key with its version and expiry.
+/// The maximum length of a transaction record: the new values, each key with its version and expiry, and the result
+/// of each item in a receipt.
 pub(crate) const TRANSACTION_RECORD_BYTES_MAX: usize =
-    TRANSACTION_WRITE_BYTES_MAX + TRANSACTION_ITEMS_MAX * (KEY_BYTES_MAX + 80) + 64;
+    TRANSACTION_WRITE_BYTES_MAX + TRANSACTION_ITEMS_MAX * (KEY_BYTES_MAX + 80 + 48) + 64;
 /// The longest time from a transaction's first read to its validation. A slower attempt is aborted, because a key that
 /// it found absent twice may have been written, deleted and purged in between.
 pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
@@ -87,7 +98,7 @@ pub(crate) const TRANSACTIONS_PER_CORE_MAX: usize = 2048;
 /// The further transactions that a core admits, for tokens with fewer than [`RESERVED_TRANSACTIONS_PER_TOKEN`].
 pub(crate) const RESERVED_TRANSACTIONS_PER_CORE: usize = 256;
 pub(crate) const RESERVED_TRANSACTIONS_PER_TOKEN: usize = 32;
-/// The maximum number of keys that one transaction reads, locks or applies at a time.
+/// The maximum number of keys that one transaction reads, locks or applies at a time, without receipts.
 pub(crate) const TRANSACTION_KEYS_IN_FLIGHT_MAX: usize = 32;
 /// The maximum total length of the stored values that one transaction locks, validates or replaces at a time.
 pub(crate) const TRANSACTION_BYTES_IN_FLIGHT_MAX: usize = 16 << 20;
@@ -96,7 +107,8 @@ pub(crate) const TRANSACTION_BYTES_IN_FLIGHT_MAX: usize = 16 << 20;
 pub(crate) const TRANSACTION_UNMEASURED_KEYS_MAX: usize = 4;
 /// The maximum total length of the values in the answer to a rejected transaction. Others show only their length.
 pub(crate) const TRANSACTION_REJECTION_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of keys of the transactions that commit together. They are locked in one wave.
+/// The maximum number of keys of the transactions that commit together, without their receipts. All are locked in one
+/// wave.
 pub(crate) const GROUP_KEYS_MAX: usize = TRANSACTION_KEYS_IN_FLIGHT_MAX;
 /// The maximum number of their items, all of which may be in their record.
 pub(crate) const GROUP_ITEMS_MAX: usize = TRANSACTION_ITEMS_MAX;

@@ -8,6 +8,17 @@ use super::version::Version;
 /// never occurs, so it is also an upper bound on those keys.
 pub(crate) const RESERVED_KEY_BYTE: u8 = 0xff;
 
+/// The first byte of the keys of receipts. It does not occur in UTF-8 either, so it is an upper bound on the keys of
+/// clients that excludes both receipts and records.
+pub(crate) const RECEIPT_KEY_BYTE: u8 = 0xfe;
+pub(crate) const RECEIPT_KEY_BYTES: usize = 33;
+
+/// Returns true for the key of a [receipt](super::condition::receipt).
+#[inline]
+pub(crate) fn is_receipt_key(key: &[u8]) -> bool {
+    key.len() == RECEIPT_KEY_BYTES && key[0] == RECEIPT_KEY_BYTE
+}
+
 /// Returns true for the key of a transaction record, which is [`RESERVED_KEY_BYTE`] and a 64-bit number.
 #[inline]
 pub(crate) fn is_reserved_key(key: &[u8]) -> bool {

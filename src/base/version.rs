@@ -96,6 +96,9 @@ impl Version {
         Version { origin: self.origin | ORIGIN_IS_AHEAD, ..self }
     }
 
+    /// A version that no row has, so that a condition which names it is false.
+    pub(crate) const IMPOSSIBLE: Version = Version { hlc: u64::MAX, origin: u32::MAX };
+
     /// Returns one of the ascending versions that have the timestamp before this one's. Their random bits tell them
     /// from each other, and from the version that the same clock may have assigned with that timestamp.
     pub(crate) fn just_below(self, rank: usize) -> Version {

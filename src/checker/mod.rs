@@ -7,7 +7,7 @@
 //!
 //! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check,
 //! [`linearizability`]. So have keys with increments and changes of expiry, in `counters`, and keys with
-//! transactions, in `transactions`. `past` checks reads with `at=`.
+//! transactions, in `transactions`. `past` checks reads with `at=`, and `repeats` the attempts of one write.
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
@@ -24,6 +24,7 @@ pub(crate) mod local_quorum;
 mod order_graph;
 pub(crate) mod past;
 pub mod record;
+pub(crate) mod repeats;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod transactions;

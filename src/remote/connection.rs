@@ -9,6 +9,7 @@ use super::dial::dial;
 use super::hedge::Hedged;
 use super::{RESPONSE_BYTES_MAX, Request, Server};
 use crate::base::history::read_time::ReadTime;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::Method;
 use crate::http::client::{Answer, ParsedResponse, ResponseParser};
@@ -42,6 +43,8 @@ pub(crate) struct Connection {
     /// True if the last result was a chunk of a streamed response, so that more of that response follows.
     is_mid_response: bool,
     pub(crate) last_fields: LastFields,
+    /// The number of servers that got the whole request of the last [`Connection::begin_hedged`].
+    pub(super) hedged_copies: usize,
 }
 
 /// Header fields of the last complete response, whatever its status.
@@ -61,6 +64,8 @@ pub(crate) struct LastFields {
     pub has_nosniff: bool,
     /// The value of `Date`, in milliseconds since 1970. It is rounded down to a second.
     pub date_ms: Option<u64>,
+    /// When the response arrived, or `None` if there has been none.
+    pub received_at: Option<Instant>,
 }
 
 /// A response, with the headers that clients of kvstore use.
@@ -107,6 +112,7 @@ impl Connection {
             take_chunk: None,
             is_mid_response: false,
             last_fields: LastFields::default(),
+            hedged_copies: 0,
         })
     }
 
@@ -200,17 +206,18 @@ impl Connection {
         }
     }
 
-    /// Sends a read to several servers, and stays with the first that begins to answer. [`Connection::finish`] returns
-    /// its response.
-    pub(super) fn begin_hedged(&mut self, read: &Hedged<'_>) -> io::Result<Server> {
-        let first = self.server.clone().filter(|server| server.host == read.names[0]);
+    /// Sends a request to several servers, and stays with the first that begins to answer. [`Connection::finish`]
+    /// returns its response.
+    pub(super) fn begin_hedged(&mut self, hedged: &Hedged<'_>) -> io::Result<Server> {
+        let first = self.server.clone().filter(|server| server.host == hedged.names[0]);
         let open = first.filter(|server| self.is_open_to(server)).map(|server| (self.socket, server));
         if open.is_none() {
             self.close();
         }
         self.server = None;
         self.is_new = false;
-        let winner = read.run(&mut self.sockets, open)?;
+        self.hedged_copies = 0;
+        let winner = hedged.run(&mut self.sockets, open, &mut self.hedged_copies)?;
         self.socket = winner.socket;
         self.input = winner.input;
         Ok(self.server.insert(winner.server).clone())
@@ -305,7 +312,7 @@ impl Connection {
                 let (response, more, consumed) = match self.parser.next(&self.input, method) {
                     ParsedResponse::Answer { answer, consumed } => {
                         let response = Response::of(&answer).map_err(invalid)?;
-                        self.last_fields = LastFields::of(&answer);
+                        self.last_fields = LastFields::of(&answer, self.clock.now());
                         (Some((response, answer.keep_alive)), false, consumed)
                     }
                     ParsedResponse::Interim { consumed } => (None, true, consumed),
@@ -331,7 +338,7 @@ impl Connection {
             if has_ended {
                 let last = self.parser.closed();
                 let last = last.ok_or(ErrorKind::UnexpectedEof)?;
-                self.last_fields = LastFields::of(&last);
+                self.last_fields = LastFields::of(&last, self.clock.now());
                 return Ok(Some((Response::of(&last).map_err(invalid)?, false)));
             }
             let read = match self.sockets.read(self.socket, &mut self.buffer) {
@@ -367,7 +374,7 @@ impl Response {
 }
 
 impl LastFields {
-    fn of(answer: &Answer<'_>) -> LastFields {
+    fn of(answer: &Answer<'_>, now: Instant) -> LastFields {
         let read_time = match answer.field("x-kv-at").and_then(ReadTime::parse) {
             Some(ReadTime::Fixed(at)) => Some(at),
             _ => None,
@@ -383,7 +390,7 @@ impl LastFields {
         let cursor = answer.field("x-kv-cursor").map(Vec::from);
         let has_nosniff = answer.field("x-content-type-options") == Some(b"nosniff");
         let date_ms = answer.field("date").and_then(date::parse_ms);
-        LastFields { version, read_time, cursor, next_window, skipped, has_nosniff, date_ms }
+        LastFields { version, read_time, cursor, next_window, skipped, has_nosniff, date_ms, received_at: Some(now) }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sends a read to one server after another, until one of them begins to answer. The earlier ones may still win.
+//! Sends a request to one server after another, until one of them begins to answer. The earlier ones may still win.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::rt::tls::is_tls_failure;
 /// How long a server may be silent before the next one is asked too.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(300);
 
-/// A read that may go to several servers.
+/// A request that may go to several servers.
 pub(super) struct Hedged<'a> {
     pub request: &'a Request,
     /// The servers in the order in which they are asked. Each address of a name gets its turn.
@@ -47,11 +47,19 @@ struct Race<'a> {
     servers: Vec<Server>,
     attempts: Vec<Attempt>,
     failure: io::Error,
+    /// The number of servers that have been sent the whole request.
+    copies: &'a mut usize,
 }
 
 impl Hedged<'_> {
-    /// Runs the race. `open` is an idle connection to the first name, with the number of its socket.
-    pub(super) fn run(&self, sockets: &mut Sockets, open: Option<(usize, Server)>) -> io::Result<Winner> {
+    /// Runs the race. `open` is an idle connection to the first name, with the number of its socket. `copies`
+    /// counts the servers that are sent the whole request.
+    pub(super) fn run(
+        &self,
+        sockets: &mut Sockets,
+        open: Option<(usize, Server)>,
+        copies: &mut usize,
+    ) -> io::Result<Winner> {
         let mut race = Race {
             sockets,
             request: self.request,
@@ -59,6 +67,7 @@ impl Hedged<'_> {
             servers: Vec::new(),
             attempts: Vec::new(),
             failure: ErrorKind::AddrNotAvailable.into(),
+            copies,
         };
         if let Some((socket, server)) = open {
             race.names = &self.names[1..];
@@ -148,7 +157,7 @@ impl Race<'_> {
     fn advance_all(&mut self) -> Option<Winner> {
         let mut index = 0;
         while index < self.attempts.len() {
-            match self.attempts[index].advance(self.sockets) {
+            match self.attempts[index].advance(self.sockets, self.copies) {
                 Ok(input) => {
                     let Attempt { socket, server, .. } = self.attempts.remove(index);
                     return Some(Winner { socket, server, input });
@@ -173,13 +182,14 @@ impl Race<'_> {
 
 impl Attempt {
     /// Sends the rest of the request, and returns the first bytes of the response.
-    fn advance(&mut self, sockets: &mut Sockets) -> io::Result<Vec<u8>> {
+    fn advance(&mut self, sockets: &mut Sockets, copies: &mut usize) -> io::Result<Vec<u8>> {
         if let Some(error) = sockets.error(self.socket) {
             return Err(error);
         }
         while !self.unsent.is_empty() {
             let written = sockets.write(self.socket, &self.unsent)?;
             self.unsent.drain(..written);
+            *copies += usize::from(self.unsent.is_empty());
         }
         let mut input = [0; 1024];
         match sockets.read(self.socket, &mut input)? {

@@ -32,6 +32,7 @@ mod past_client;
 pub(crate) mod plan;
 mod prefix_client;
 mod recorder;
+mod repeater;
 pub(crate) mod report;
 mod rush;
 pub mod scenarios;
@@ -202,9 +203,7 @@ fn run_phases(
     let watcher = watcher::start(cluster, plan, recorder, watcher::MIRRORS);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
-    if added.has_retries {
-        scenarios::retries::start(cluster, plan, recorder);
-    }
+    start_clients_with_keys(cluster, plan, added, recorder);
     if added.has_mistakes {
         scenarios::mistakes::start(cluster, plan, recorder);
     }
@@ -240,6 +239,18 @@ fn run_phases(
         scenarios::exhaustion::run(plan, cluster.variation().history, recorder)?;
     }
     Ok(())
+}
+
+/// Starts the clients that send an `Idempotency-Key`.
+fn start_clients_with_keys(cluster: &SimCluster, plan: &Rc<Plan>, added: Scenarios, recorder: &Rc<Recorder>) {
+    recorder.may_have_receipts.set(added.has_repeaters || added.has_retries);
+    if added.has_repeaters {
+        transaction_client::start_repeaters(cluster, plan, recorder);
+        past_client::start_repeater(cluster, plan, recorder);
+    }
+    if added.has_retries {
+        scenarios::retries::start(cluster, plan, recorder);
+    }
 }
 
 /// Injects faults until the clients are done, heals them, and lets the operator finish. Returns the wall time of the

@@ -6,17 +6,23 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::time::Instant;
 use crate::checker::client::ClientConfig;
 pub(crate) use crate::checker::client::OpMix;
 use crate::checker::encoding::{Encoding, Keys};
 use crate::checker::history::Rules;
 use crate::checker::linearizability::Tolerance;
+use crate::checker::transactions::expiry::Clocks;
+use crate::rt::sim::wall_ms_at;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 
 /// The maximum number of nodes wherever a seed is reported or replayed. It is fixed so that a seed always draws the
 /// same plan.
 pub(crate) const NODES_MAX: u16 = 5;
+/// A core reads its clock once per iteration of its event loop, and in whole milliseconds.
+const CLOCK_LAG_MS: u64 = 5;
 
 /// The sizes, operation mix and faults of one simulation.
 #[derive(Clone, Debug)]
@@ -407,6 +413,13 @@ impl Plan {
     /// secret would reveal the changed handshake.
     pub(super) fn mixes_releases(&self) -> bool {
         self.seed % 5 == 2 && !self.secret
+    }
+
+    /// Returns `None` if the clocks may differ so much that nothing is guaranteed about expiry.
+    pub(super) fn clocks(&self) -> Option<Clocks> {
+        let skew_ms = self.skew_ms_max().unsigned_abs() + CLOCK_LAG_MS;
+        let origin_ms = wall_ms_at(Instant::default());
+        (Duration::from_millis(skew_ms) <= CLOCK_SKEW_MAX / 2).then_some(Clocks { origin_ms, skew_ms })
     }
 
     pub(super) fn tolerance(&self) -> Tolerance {

@@ -40,6 +40,8 @@ pub(super) struct Recorder {
     last_value: Cell<u64>,
     /// The number of clients that have not finished.
     pub(super) busy: Cell<usize>,
+    /// True once clients send an `Idempotency-Key`. No node can go back to the previous release then.
+    pub(super) may_have_receipts: Cell<bool>,
     /// True during a rolling restart. The clients keep working until it is over.
     pub(super) rolling: Cell<bool>,
     /// True while the operator begins no membership change, so that a backup can succeed.

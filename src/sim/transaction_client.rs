@@ -14,28 +14,26 @@ use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
+use super::repeater::Repeater;
 use super::report::Report;
-use crate::base::limits::CLOCK_SKEW_MAX;
-use crate::base::time::Instant;
 use crate::checker::encoding::Keys;
 use crate::checker::record::Anomaly;
 use crate::checker::response::Reply;
 use crate::checker::transactions;
 use crate::checker::transactions::Versions;
 use crate::checker::transactions::call::{Action, Call, CallResult, Operation};
-use crate::checker::transactions::expiry::Clocks;
 use crate::checker::transactions::workload::Workload;
 use crate::http::Method;
 use crate::rt::sim::wall_ms_at;
 
 /// The id of the client that audits. The other clients have the following ids.
 const AUDITOR_ID: u16 = 900;
+/// The clients that repeat their writes. The last is in the crowd.
+const REPEATER_IDS: [u16; 3] = [920, 921, 922];
 /// The number of the first key, which no other workload of the simulator comes near.
 const FIRST_KEY: u16 = 1_000;
 const KEYS_PER_GROUP: u16 = 3;
 const KEY_PREFIX: &str = "t";
-/// A core reads its clock once per iteration of its event loop, and in whole milliseconds.
-const CLOCK_LAG_MS: u64 = 5;
 /// A majority scan precedes one in this many requests.
 const SCAN_ONE_IN: u8 = 32;
 
@@ -44,6 +42,8 @@ struct TransactionClient {
     workload: Workload,
     keys: Keys,
     is_in_crowd: bool,
+    /// Present if the client repeats its writes with an `Idempotency-Key`.
+    repeater: Option<Repeater>,
 }
 
 /// Starts `count` clients that use any node.
@@ -63,6 +63,17 @@ pub(super) fn start_crowd(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<R
     }
 }
 
+/// Adds clients that repeat their writes.
+pub(super) fn start_repeaters(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
+    for id in REPEATER_IDS {
+        let mut client = TransactionClient::new(cluster, id, plan, recorder);
+        client.repeater = Some(Repeater::new(id, plan.seed));
+        client.is_in_crowd = REPEATER_IDS.last() == Some(&id);
+        let draw = if client.is_in_crowd { Workload::next_on_popular_key } else { Workload::next };
+        client.client.rt.clone().spawn(client.work(draw));
+    }
+}
+
 /// Starts a client that checks that no transaction is left half applied, and that all keys can be written. All faults
 /// are healed, so every request must succeed.
 pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
@@ -74,17 +85,10 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
     for (&key, calls) in recorder.transaction_calls.borrow().iter() {
         let versions =
-            transactions::check(calls, clocks(plan).unwrap_or_default()).map_err(|text| Anomaly { key, text })?;
+            transactions::check(calls, plan.clocks().unwrap_or_default()).map_err(|text| Anomaly { key, text })?;
         recorder.count(|counts| counts.excused_lock_ballot += u64::from(versions == Versions::OrLockBallot));
     }
     Ok(())
-}
-
-/// Returns `None` if the clocks may differ so much that nothing is guaranteed about expiry.
-pub(super) fn clocks(plan: &Plan) -> Option<Clocks> {
-    let skew_ms = plan.skew_ms_max().unsigned_abs() + CLOCK_LAG_MS;
-    let origin_ms = wall_ms_at(Instant::default());
-    (Duration::from_millis(skew_ms) <= CLOCK_SKEW_MAX / 2).then_some(Clocks { origin_ms, skew_ms })
 }
 
 /// Adds what a node has counted since its start, given its metrics for Prometheus.
@@ -122,6 +126,7 @@ impl TransactionClient {
             workload: Workload::new(id, plan.seed),
             keys: Keys::Prefixed(KEY_PREFIX.to_owned()),
             is_in_crowd: false,
+            repeater: None,
         }
     }
 
@@ -150,7 +155,7 @@ impl TransactionClient {
             if self.workload.rng.u8(..SCAN_ONE_IN) == 0 {
                 self.get(node, &format!("/scan?prefix={KEY_PREFIX}&consistency=quorum"), must_succeed).await;
             }
-            self.workload.now_ms = clocks(&plan).map(|_| wall_ms_at(self.client.rt.now()));
+            self.workload.now_ms = plan.clocks().map(|_| wall_ms_at(self.client.rt.now()));
             let keys = self.current_group();
             let operation = draw(&mut self.workload, keys, recorder.next_value());
             if let None | Some(CallResult::Unknown) = self.execute(node, operation, "quorum", must_succeed).await {
@@ -240,8 +245,13 @@ impl TransactionClient {
             let operation = operation.clone();
             Ok(result.map(|result| Call { invoke, complete, operation, result }))
         };
-        let request = (&operation, operation.request(keys, consistency).bytes("node"));
-        let call = self.client.execute(node, request, must_succeed, interpret).await.1?;
+        let call = match self.repeater.as_mut().filter(|_| operation.is_write()) {
+            Some(repeater) => repeater.execute(&self.client, node, &operation, keys).await?,
+            None => {
+                let request = (&operation, operation.request(keys, consistency).bytes("node"));
+                self.client.execute(node, request, must_succeed, interpret).await.1?
+            }
+        };
         self.workload.observe(&call);
         recorder.transaction_call(group, call.clone());
         Some(call.result)

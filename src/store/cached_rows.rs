@@ -23,6 +23,7 @@ use super::format::blob::{BlobRef, fingerprint};
 use super::table::cache::{Cache, CopiedRow, DiskRead, Owner};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::KeyHash;
+use crate::base::record::is_receipt_key;
 use crate::base::record::{Entry, Row};
 
 /// One shard's access to the rows in the cache of its core.
@@ -88,7 +89,9 @@ impl Store {
     fn may_cache(&self, row: Row<'_>) -> bool {
         let is_cleaning_up = self.cleanup.is_running() && !bugs::is_active(Bug::RowCachedDuringCleanup);
         let is_stable = !is_cleaning_up && !self.has_gaps() && !self.closing.get();
-        is_stable && !row.entry.is_deletion() && !row.is_transactional() && !self.has_expired(row.entry)
+        // A compaction drops a receipt without a successor that would invalidate it.
+        let is_of_client = !row.is_transactional() && !is_receipt_key(row.key);
+        is_stable && !row.entry.is_deletion() && is_of_client && !self.has_expired(row.entry)
     }
 
     #[inline]

@@ -51,8 +51,8 @@ impl Store {
         }
         drop(levels);
         rt.sync_dir(&sst).await?;
-        // The descriptions of the tables show row metadata, but not intents.
-        let format = if self.has_transactions() { RowFormat::Transactions } else { RowFormat::Plain };
+        // The descriptions of the tables show row metadata, but neither intents nor receipts.
+        let format = if self.has_transactions() { self.row_format.get() } else { RowFormat::Plain };
         // The manifest needs no space for further edits, because opening the checkpoint starts a new one.
         let manifest = found.into_manifest(rt, 0);
         let written = manifest.append_with_format(&edit, format).await;

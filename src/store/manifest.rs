@@ -31,7 +31,7 @@ use std::{fmt, io};
 use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_RUNS,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_RECEIPTS, FORMAT_WITH_ROW_META, FORMAT_WITH_RUNS,
     FORMAT_WITH_RUNS_AND_TRANSACTIONS, FORMAT_WITH_TRANSACTIONS, Header, Kind, Log, group_bytes,
 };
 use super::format::log_reader::{End, LogReader};
@@ -458,6 +458,8 @@ pub(crate) struct Contents {
     pub(crate) promises: Option<OpenPromises>,
     /// True if the shard may hold intents and transaction records. The header of the manifest stores this.
     has_transactions: bool,
+    /// True if it may also hold receipts.
+    has_receipts: bool,
 }
 
 impl Contents {
@@ -507,6 +509,7 @@ impl Contents {
 
     pub(crate) fn row_format(&self) -> RowFormat {
         match self.promises {
+            _ if self.has_receipts => RowFormat::Receipts,
             _ if self.has_transactions => RowFormat::Transactions,
             Some(_) => RowFormat::Metadata,
             None => RowFormat::Plain,
@@ -518,7 +521,8 @@ impl Contents {
         if format >= RowFormat::Metadata {
             self.promises.get_or_insert_default();
         }
-        self.has_transactions |= format == RowFormat::Transactions;
+        self.has_transactions |= format >= RowFormat::Transactions;
+        self.has_receipts |= format == RowFormat::Receipts;
     }
 
     /// Applies an edit that `sum_after` has accepted.
@@ -550,9 +554,11 @@ impl Contents {
     }
 
     /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps,
-    /// row metadata, transactions or many runs from opening the shard.
+    /// row metadata, transactions, many runs or receipts from opening the shard.
     fn format(&self) -> u16 {
-        if self.has_deep_levels_after(&Edit::default()) {
+        if self.has_receipts {
+            FORMAT_WITH_RECEIPTS
+        } else if self.has_deep_levels_after(&Edit::default()) {
             if self.has_transactions { FORMAT_WITH_RUNS_AND_TRANSACTIONS } else { FORMAT_WITH_RUNS }
         } else if self.has_transactions {
             FORMAT_WITH_TRANSACTIONS
@@ -657,7 +663,7 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
     let (header, format) = match Header::decode_with_format(Log::Manifest, owner, file) {
         Ok(decoded) => decoded,
         Err(BadHeader::UnknownFormat(format)) => {
-            let why = format!("format {format} is unknown; this program reads formats 1 to 6");
+            let why = format!("format {format} is unknown; this program reads formats 1 to 7");
             return Err(FileError::from_newer_version(path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
@@ -673,8 +679,10 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
     if header.id != id || header.bytes != file.len() as u64 {
         return Err(corrupt(0, "the file's name or length does not match its header"));
     }
-    let has_transactions = matches!(format, FORMAT_WITH_TRANSACTIONS | FORMAT_WITH_RUNS_AND_TRANSACTIONS);
-    Ok(Contents { has_transactions, ..replay(path, file, header)? })
+    let has_receipts = format == FORMAT_WITH_RECEIPTS;
+    let has_transactions =
+        has_receipts || matches!(format, FORMAT_WITH_TRANSACTIONS | FORMAT_WITH_RUNS_AND_TRANSACTIONS);
+    Ok(Contents { has_transactions, has_receipts, ..replay(path, file, header)? })
 }
 
 /// Replays the edits of one manifest.

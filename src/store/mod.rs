@@ -330,7 +330,12 @@ impl Store {
 
     /// Returns true if the shard may hold intents or transaction records. Once true, it stays so.
     pub(crate) fn has_transactions(&self) -> bool {
-        self.row_format.get() == RowFormat::Transactions
+        self.row_format.get() >= RowFormat::Transactions
+    }
+
+    /// Returns true if the shard may hold receipts. Once true, it stays so.
+    pub(crate) fn has_receipts(&self) -> bool {
+        self.row_format.get() == RowFormat::Receipts
     }
 
     /// Handles a fatal error. The shard refuses further writes and notifies the core, which ends the process.

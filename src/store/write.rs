@@ -12,12 +12,13 @@ use super::manifest::AppendError;
 use super::memtable::Access;
 use super::prefetch::has_large_memtable;
 use super::space::disk_space::DiskSpace;
+use super::space::reserve::is_out_of_space;
 use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
 use crate::base::hash::KeyHash;
 use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES};
 use crate::base::prefetch::PREFETCH_KEYS_MAX;
-use crate::base::record::Row;
+use crate::base::record::{Row, is_receipt_key};
 
 /// A memtable is flushed early only if it has its full size divided by this number.
 const EARLY_FLUSH_DIVISOR: u64 = 4;
@@ -54,6 +55,9 @@ impl Store {
         let appended = self.wal.append(rows, ticket);
         if appended.is_ok() {
             self.queued_rows.borrow_mut().on_appended(rows);
+            if format == RowFormat::Receipts && self.refuses_puts() {
+                rows.iter().for_each(|row| self.admission.receipt_space.on_stored(*row));
+            }
         }
         if appended.is_ok() && format > self.row_format.get() {
             self.queued_row_format.update(|queued| queued.max(format));
@@ -91,12 +95,17 @@ impl Store {
     /// has that format now.
     pub(super) async fn upgrade_row_format(&self) -> bool {
         let format = self.queued_row_format.get();
-        if format > self.row_format.get() {
+        while format > self.row_format.get() {
             let edit = self.empty_edit();
             match self.manifest.append_with_format(&edit, format).await {
                 Ok(()) => self.row_format.update(|allowed| allowed.max(format)),
-                Err(AppendError::Unknown(error)) => self.fail(&format!("manifest: {error}")),
-                Err(AppendError::Unwritten(_)) => {}
+                // The first deletion of a new kind needs a new manifest, even if the disk is full.
+                Err(AppendError::Unwritten(error)) if is_out_of_space(&error) && self.release_reserve().await => {}
+                Err(AppendError::Unwritten(_)) => break,
+                Err(AppendError::Unknown(error)) => {
+                    self.fail(&format!("manifest: {error}"));
+                    break;
+                }
             }
         }
         format <= self.row_format.get()
@@ -106,6 +115,11 @@ impl Store {
     #[must_use]
     pub(crate) fn refuses_puts(&self) -> bool {
         self.wal.is_rejecting_puts()
+    }
+
+    /// Whether a new value of `key` would be refused now. Receipts have some room even on a full disk.
+    pub(crate) fn refuses_value_of(&self, key: &[u8]) -> bool {
+        self.refuses_puts() && !(is_receipt_key(key) && self.admission.receipt_space.has_room())
     }
 
     /// Whether every put would be refused at once, so that none need be sent. As a refused put would, this makes a full

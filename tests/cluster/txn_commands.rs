@@ -31,7 +31,7 @@ fn a_user_transfers_from_a_file_until_a_bound_is_reached() {
 }
 
 #[test]
-fn a_transaction_is_not_repeated_after_a_broken_connection() {
+fn a_transaction_is_repeated_after_a_broken_connection() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -42,9 +42,9 @@ fn a_transaction_is_not_repeated_after_a_broken_connection() {
             answer_probe(&breaks, &node);
             drop_one_request(&breaks);
         });
-        node.command().input(TRANSFER.as_bytes()).run(&format!("txn -url {address},localhost:{}", node.port)).exits(4);
+        node.command().input(TRANSFER.as_bytes()).run(&format!("txn -url {address},localhost:{}", node.port)).exits(0);
     });
-    assert_eq!(get(&node, "/kv/b").0, 404);
+    assert_eq!(get(&node, "/kv/b").1, "5");
 }
 
 #[test]

@@ -36,20 +36,39 @@ fn a_user_counts_within_bounds() {
 }
 
 #[test]
-fn an_increment_is_not_repeated_after_a_broken_connection() {
+fn an_increment_is_repeated_after_a_broken_connection_only_with_a_receipt() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = breaks.local_addr().expect("it has an address");
-    freeze(&node);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            answer_probe(&breaks, &node);
-            drop_one_request(&breaks);
+    for (flag, exit) in [("", 0), (" -no-receipt", 4)] {
+        freeze(&node);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                answer_probe(&breaks, &node);
+                drop_one_request(&breaks);
+            });
+            run(&node, &format!("incr -url {address},localhost:{}{flag} n", node.port), exit);
         });
-        run(&node, &format!("incr -url {address},localhost:{} n", node.port), 4);
-    });
-    assert_eq!(get(&node, "/kv/n").0, 404);
+        assert_eq!(get(&node, "/kv/n").1, "1");
+    }
+}
+
+#[test]
+fn a_command_with_its_own_idempotency_key_can_be_run_again() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    for _ in 0..2 {
+        run(&node, "put -idempotency-key start n 10", 0);
+        assert_eq!(run(&node, "incr -idempotency-key order-17 n", 0), "11");
+    }
+    assert_eq!(run(&node, "get n", 0), "11");
+    run(&node, "incr -idempotency-key order-17 -by 2 n", 3);
+    for line in
+        ["incr -idempotency-key é n", "incr -idempotency-key a -no-receipt n", "del -idempotency-key a -prefix n"]
+    {
+        run(&node, line, 2);
+    }
 }
 
 #[test]

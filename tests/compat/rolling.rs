@@ -19,8 +19,10 @@ use crate::nodes::{Nodes, deref_to_nodes};
 use crate::process::{Node, command, command_of, has_io_uring, has_room_for_history, scratch};
 use crate::three_nodes::{SHORT_TIMEOUT, get, peer_list, plan, ports, put, wait_until};
 
+mod commands;
 mod first_vote;
 mod groups;
+mod receipts;
 mod refill;
 mod refusal;
 mod transactions;

@@ -41,8 +41,8 @@ const ENCODED_IN_LISTINGS: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b':').remove(b'_').remove(b'.').remove(b'-').remove(b'~');
 
 /// The fixtures of one node that have no damage.
-const INTACT_SINGLE_NODES: [&str; 6] =
-    ["one-stopped", "one-compressed", "one-fields", "one-blobs", "one-killed", "one-transactions"];
+const INTACT_SINGLE_NODES: [&str; 7] =
+    ["one-stopped", "one-compressed", "one-fields", "one-blobs", "one-killed", "one-transactions", "one-receipts"];
 
 /// What must be found under one key.
 struct Row {
@@ -270,6 +270,17 @@ fn a_node_with_row_metadata() {
 #[test]
 fn a_node_with_blob_files() {
     check_single_node("one-blobs");
+}
+
+/// Neither a scan nor an export shows the receipts, and a copy of the shards keeps their format.
+#[test]
+fn a_node_with_receipts() {
+    for_each_format("one-receipts", |dir, rows| {
+        assert_exports_listing(dir, &["1/data"], &rows);
+        check_and_copy(&dir.join("1"));
+        assert_eq!(manifest_format(&dir.join("1/new/data")), Some(7));
+    });
+    check_single_node("one-receipts");
 }
 
 #[test]

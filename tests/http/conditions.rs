@@ -22,16 +22,16 @@ pub(crate) fn conditions_hold_and_a_retry_gets_the_first_response() {
     let create = "PUT /kv/k | If-None-Match: * | Idempotency-Key: one";
     let first = ask(create, "a", 200);
     assert_eq!(ask(create, "a", 200), first);
-    assert_eq!(ask(create, "another value", 412), first);
+    assert_eq!(ask(create, "another value", 422), "");
     assert_eq!(ask("POST /put", r#"{"key":"k","value":"b","if":"absent"}"#, 412), first);
-    let delete = format!("DELETE /kv/k?if={first} | Idempotency-Key: one");
+    let delete = format!("DELETE /kv/k?if={first} | Idempotency-Key: two");
     let tombstone = ask(&delete, "", 200);
     assert_eq!(ask(&delete, "", 200), tombstone);
     assert_eq!(ask("GET /kv/k", "", 404), tombstone);
     assert_eq!(expect_response(&server, "scan", &request("GET /scan", ""), 200).body, b"{}\n");
     assert_eq!(ask("POST /delete", r#"{"key":"k","if":"present"}"#, 412), tombstone);
     let again = ask(&format!("PUT /kv/k | If-Match: \"{tombstone}\""), "c", 200);
-    assert_eq!(ask(&delete, "", 412), again);
+    assert_eq!(ask(&delete, "", 200), tombstone);
     assert!(first < tombstone && tombstone < again);
 }
 

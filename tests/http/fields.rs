@@ -172,21 +172,20 @@ fn a_retry_with_only_an_idempotency_key_gets_the_first_answer() {
         let reply = expect_exchange(&server, &format!("{head} | Idempotency-Key: {key}"), body, 200);
         reply.field("X-KV-Version").unwrap().to_owned()
     };
-    let longest = "k".repeat(64);
     for (head, body) in [
         ("PUT /kv/k?w=1", "v"),
         ("POST /delete?key=k", ""),
         ("POST /put?ttl=60", r#"{"key":"k","value":"v"}"#),
         ("DELETE /kv/k?w=1", ""),
     ] {
+        let longest = format!("{head:k<64}");
         let first = version(head, &longest, body);
         assert_eq!(version(head, &longest, body), first, "{head}");
         assert_eq!(version(head, &format!("\"{longest}\""), body), first, "{head}");
         assert_eq!(version(&format!("{head}&if=any"), &longest, body), first, "{head}");
-        assert!(version(head, "another", body) > first, "{head}");
+        assert!(version(head, head, body) > first, "{head}");
     }
     for invalid in ["ü", "", &"k".repeat(65), "a | Idempotency-Key: a"] {
         expect_exchange(&server, &format!("PUT /kv/k | Idempotency-Key: {invalid}"), "v", 400);
     }
-    assert!(version("PUT /kv/k", "a", "one value") < version("PUT /kv/k", "a", "another"));
 }

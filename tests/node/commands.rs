@@ -5,6 +5,7 @@ mod du;
 mod gateways;
 mod natural;
 mod prefixes;
+mod repeats;
 mod rotation;
 mod silence;
 mod usage;
@@ -339,7 +340,7 @@ fn the_documented_cas_counter_loses_no_increment() {
 }
 
 #[test]
-fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
+fn a_write_whose_answer_is_lost_gets_it_from_the_next_node() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let version = printed(&node.run("put -version k 1"), 0);
@@ -355,7 +356,7 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
         let read = stream.read(&mut request).expect("it sends a request");
         direct.send(&request[..read]).and_then(|()| direct.answer()).expect("an answer");
     };
-    for (line, exit) in [(&*line, 0), (&line, 4), ("put -if present k ", 4)] {
+    for (line, exit) in [(&*line, 0), (&line, 1), ("del -if present k", 0), ("incr -max 1 k", 0)] {
         freeze(&node);
         std::thread::scope(|scope| {
             scope.spawn(relay);

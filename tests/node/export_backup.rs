@@ -286,8 +286,22 @@ fn permanent_rows_stay_permanent_under_a_prefix_rule() {
 fn a_backup_of_rows_with_metadata_has_the_newer_format() {
     let dir = scratch();
     let test_node = TestNode(Node::start(dir.path(), &[], &["-shards", "1"]), dir);
-    test_node.run_ok("put -if absent k 1");
+    test_node.run_ok("put -ttl 1h k 1");
     test_node.run_ok("backup b");
     let manifest = test_node.1.path().join("data/backups/b/shards/0000/MANIFEST-000001");
     assert_eq!(std::fs::read(manifest).expect("it was made")[8], 3);
+}
+
+#[test]
+fn a_restore_takes_a_write_and_its_receipt_back_together() {
+    let increment = |node: &Node, key| node.request("POST /incr?key=n", &format!("Idempotency-Key: {key}"), "").text();
+    let test_node = TestNode::new();
+    assert_eq!(increment(&test_node.0, "before"), "1");
+    test_node.run_ok("backup b");
+    assert_eq!(["lost", "after"].map(|key| increment(&test_node.0, key)), ["2", "3"]);
+    let dir = scratch();
+    let backup = test_node.1.path().join("data/backups/b");
+    command(dir.path()).run(&format!("restore {} data", backup.display())).exits(0);
+    let restored = Node::start(dir.path(), &[], &[]);
+    assert_eq!(["before", "after"].map(|key| increment(&restored, key)), ["1", "2"]);
 }

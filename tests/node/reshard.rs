@@ -27,7 +27,7 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     let node = start_filled_node(cwd);
     let url = format!("-url http://127.0.0.1:{}", node.port);
     expect(cwd, &format!("backup kept http://127.0.0.1:{}", node.port), 0, "kept");
-    expect(cwd, &format!("put {url} -ttl 1h -if absent lease mine"), 0, "");
+    expect(cwd, &format!("put {url} -no-receipt -ttl 1h -if absent lease mine"), 0, "");
     let exported = command(cwd).run(&format!("export -q {url} -prefix lease"));
     assert!(exported.out().contains("mine"), "{exported:?}");
     expect(cwd, "reshard -shards 5 data five", 3, "stop the node first");

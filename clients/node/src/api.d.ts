@@ -14,6 +14,11 @@ export interface RequestOptions {
   timeoutMs?: number;
   /** The time after which no further attempt begins, by default 30 s. */
   retryForMs?: number;
+  /**
+   * By default, increments, transactions and conditional writes get a random idempotency key, so that they can be
+   * repeated. With false they cost less, but end as `UnknownOutcome` if their answer is lost.
+   */
+  receipts?: boolean;
 }
 
 export interface ClientOptions extends RequestOptions {
@@ -29,11 +34,14 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
 }
 
-export interface WriteOptions extends CallOptions {
+export interface RepeatOptions extends CallOptions {
+  /** Lets the write take effect once, even if you call it again within a day. */
+  idempotencyKey?: string;
+}
+
+export interface WriteOptions extends RepeatOptions {
   /** "absent", "present", a version, or the result of `unchanged`. */
   condition?: string;
-  /** Lets a node recognise a repeated call. */
-  idempotencyKey?: string;
 }
 
 export interface Increment {
@@ -131,11 +139,11 @@ export class Client {
     options?: BatchOptions,
   ): Promise<void>;
   /** Adds to a counter, by default 1, and returns its new value. */
-  incr(key: string, options?: CallOptions & Increment): Promise<bigint>;
+  incr(key: string, options?: RepeatOptions & Increment): Promise<bigint>;
   /** Sets a new expiry. Returns the new version, or undefined if the key has no value. */
   expire(key: string, ttl: Duration | "none", options?: WriteOptions): Promise<string | undefined>;
   /** Applies all items or none, and returns their results. */
-  transaction(items: readonly TransactionItem[], options?: CallOptions): Promise<TransactionResult[]>;
+  transaction(items: readonly TransactionItem[], options?: RepeatOptions): Promise<TransactionResult[]>;
   /** Yields the rows with a prefix in key order, and fetches them one page at a time. */
   scan(prefix: string, options?: ScanOptions): AsyncGenerator<Row, void>;
   /**

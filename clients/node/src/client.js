@@ -4,10 +4,11 @@ import { createSecureContext } from "node:tls";
 
 import { Cluster } from "./cluster.js";
 import * as encoding from "./encoding.js";
-import { hasCode } from "./errors.js";
+import { hasCode, UnknownOutcome } from "./errors.js";
 import { Node } from "./node.js";
 import { Range } from "./range.js";
 import { Reader } from "./reader.js";
+import { Repeats } from "./repeats.js";
 import { watch } from "./watch.js";
 
 /** @import * as api from "./api.js" */
@@ -18,7 +19,7 @@ const { base64, checkedKey, checkOptions, duration, target } = encoding;
 
 // Node runs a timer with a longer delay at once.
 const TIMER_MS_MAX = 2 ** 31 - 1;
-const DEFAULT_SETTINGS = { consistency: "quorum", timeoutMs: 10_000, retryForMs: 30_000 };
+const DEFAULT_SETTINGS = { consistency: "quorum", timeoutMs: 10_000, retryForMs: 30_000, receipts: true };
 
 /** @type {typeof api.unchanged} */
 export function unchanged(row) {
@@ -40,13 +41,13 @@ export class Client {
    */
   constructor(nodes, options = {}) {
     if (nodes instanceof Client) {
-      checkOptions(options, "consistency", "timeoutMs", "retryForMs");
+      checkOptions(options, "consistency", "timeoutMs", "retryForMs", "receipts");
       this.#settings = settingsOf(options, nodes.#settings);
       this.#cluster = nodes.#cluster;
       this.#reader = nodes.#reader;
       return;
     }
-    checkOptions(options, "token", "consistency", "timeoutMs", "retryForMs", "maxCalls", "tls");
+    checkOptions(options, "token", "consistency", "timeoutMs", "retryForMs", "receipts", "maxCalls", "tls");
     const { token, maxCalls = 10_000, tls } = options;
     checkRange("maxCalls", maxCalls, 1);
     const headers = headersFor(token);
@@ -117,7 +118,7 @@ export class Client {
 
   /** @type {api.Client["incr"]} */
   async incr(key, options = {}) {
-    checkOptions(options, "by", "min", "max", "ttl", "condition", "signal");
+    checkOptions(options, "by", "min", "max", "ttl", "condition", "idempotencyKey", "signal");
     const query = { key: checkedKey(key), ...encoding.incrementFields(options), consistency: this.#atLeastQuorum() };
     const answer = await this.#write(target("/incr", query), options);
     return BigInt(answer.body.toString());
@@ -141,13 +142,17 @@ export class Client {
 
   /** @type {api.Client["transaction"]} */
   async transaction(items, options = {}) {
-    checkOptions(options, "signal");
+    checkOptions(options, "idempotencyKey", "signal");
     const body = JSON.stringify({ items: items.map(encoding.transactionItem) });
     const writes = items.filter((item) => "value" in item || "delete" in item || "by" in item);
     const lockedKeys = writes.map((item) => item.key);
     const isWrite = writes.length > 0;
-    const answer = await this.#request({ target: "/txn", body, isWrite, lockedKeys, signal: options.signal });
-    return JSON.parse(answer.body.toString()).items.map(encoding.withRow);
+    const answer = await this.#request({ target: "/txn", body, isWrite, lockedKeys, ...options });
+    const results = JSON.parse(answer.body.toString()).items.map(encoding.withRow);
+    if (results.some((/** @type {object} */ result) => "bytes" in result)) {
+      throw new UnknownOutcome("the transaction was applied, but the values that it has read were lost");
+    }
+    return results;
   }
 
   /** @type {api.Client["scan"]} */
@@ -197,7 +202,14 @@ export class Client {
 
   /** @param {Request} request */
   #request(request) {
-    return this.#cluster.call(() => this.#cluster.request(request, this.#settings));
+    const { target, isWrite, lockedKeys = [], idempotencyKey } = request;
+    const { receipts, retryForMs, timeoutMs } = this.#settings;
+    /** @param {Request} request */
+    const send = (request) => this.#cluster.request(request, this.#settings);
+    if (isWrite && receipts && (idempotencyKey !== undefined || lockedKeys.length > 0 || target.startsWith("/incr"))) {
+      return this.#cluster.call(() => new Repeats(idempotencyKey, retryForMs + timeoutMs).run(request, send));
+    }
+    return this.#cluster.call(() => send(request));
   }
 
   get #consistency() {
@@ -211,11 +223,11 @@ export class Client {
 
 /** @type {(options: api.RequestOptions, defaults: Settings) => Settings} */
 function settingsOf(options, defaults) {
-  const { consistency = defaults.consistency } = options;
+  const { consistency = defaults.consistency, receipts = defaults.receipts } = options;
   const { timeoutMs = defaults.timeoutMs, retryForMs = defaults.retryForMs } = options;
   checkRange("timeoutMs", timeoutMs, 1);
   checkRange("retryForMs", retryForMs, 0);
-  return { consistency, timeoutMs, retryForMs };
+  return { consistency, timeoutMs, retryForMs, receipts };
 }
 
 /** @type {(name: string, number: number, min: number) => void} */

@@ -10,7 +10,7 @@ import { Budget, KeyQueues, RequestQueue, sleep } from "./waiting.js";
 
 /** @import { Answer, Exchange, Request } from "./exchange.js" */
 /** @import { Node } from "./node.js" */
-/** @typedef {{ consistency: string, timeoutMs: number, retryForMs: number }} Settings */
+/** @typedef {{ consistency: string, timeoutMs: number, retryForMs: number, receipts: boolean }} Settings */
 /**
  * @typedef {object} RetryRules
  * @property {(error: Unavailable) => boolean} [isFinal] Says which further errors are not retried.
@@ -25,7 +25,7 @@ const IDLE_CONNECTIONS_MAX = 128;
 // A client may have this many failed retries at once, and then RETRIES_PER_SECOND.
 const RETRY_BURST = 100;
 const RETRIES_PER_SECOND = 10;
-// A hedge sends a read to a further node. A client saves up to this many, and earns them by its requests and with time.
+// A hedge sends a call to a further node. A client saves up to this many, and earns them by its requests and with time.
 const HEDGE_BURST = 100;
 const REQUESTS_PER_HEDGE = 50;
 const HEDGES_PER_SECOND = 1;
@@ -263,7 +263,6 @@ export class Cluster {
   async read(request, timeoutMs, onOverdue) {
     const race = new Race(request, timeoutMs);
     const first = race.add(this.bestNode());
-    const asked = [first.node];
     try {
       while (true) {
         const winner = await race.wait();
@@ -275,14 +274,22 @@ export class Cluster {
         }
         if (![...race.exchanges].some((exchange) => exchange.isReceiving)) {
           onOverdue?.(first.node);
-          const next = this.#rankedNodes().find((node) => !asked.includes(node));
-          if (next && this.#hedges.take()) {
-            asked.push(race.add(next).node);
-          }
+          this.#hedge(race);
         }
       }
     } finally {
       race.end();
+    }
+  }
+
+  /**
+   * Asks one more node, if the budget allows it.
+   * @param {Race} race
+   */
+  #hedge(race) {
+    const next = this.#rankedNodes().find((node) => !race.asked.includes(node));
+    if (next && this.#hedges.take()) {
+      race.add(next);
     }
   }
 
@@ -294,24 +301,54 @@ export class Cluster {
   async #write(request, timeoutMs, onOverdue, mayMove = true) {
     await poolsAreCurrent();
     let node = this.bestNode();
-    if (this.#nodes.length > 1 && !this.#isAnswering(node)) {
+    // A write that may be repeated needs the node's time, which any answer gives.
+    if (this.#nodes.length > 1 ? !this.#isAnswering(node) : request.repeats && !node.hasAnswered) {
       const probed = await this.#probeInTurn(timeoutMs, request.signal);
       await poolsAreCurrent();
       node = this.#rankedNodes().find((other) => this.#isAnswering(other)) ?? probed;
     }
     const race = new Race(request, timeoutMs);
     const exchange = race.add(node);
-    while (!(await race.wait())) {
-      if (race.exchanges.size === 0) {
-        throw race.failure;
+    try {
+      while (true) {
+        const winner = await race.wait();
+        if (winner) {
+          return winner;
+        }
+        if (race.exchanges.size === 0) {
+          throw race.failure;
+        }
+        if (mayMove && exchange.socket === undefined && this.#nodes.length > 1) {
+          break;
+        }
+        onOverdue(node);
+        if (request.repeats && this.#nodes.length > 1 && this.#ignoresProbes(race)) {
+          this.#hedge(race);
+        }
       }
-      if (mayMove && exchange.socket === undefined && this.#nodes.length > 1) {
-        race.end();
-        return this.#write(request, timeoutMs, onOverdue, false);
-      }
-      onOverdue(node);
+    } finally {
+      race.end();
     }
-    return exchange;
+    return this.#write(request, timeoutMs, onOverdue, false);
+  }
+
+  /**
+   * Probes the nodes of a write if they are quiet, and says whether they have ignored the previous probes.
+   * A second attempt competes with the first for its keys, so a node that is only slow keeps the write.
+   * @param {Race} race
+   */
+  #ignoresProbes(race) {
+    const nodes = [...race.exchanges].map((exchange) => exchange.node);
+    if (race.probedAt !== undefined) {
+      const { probedAt } = race;
+      race.probedAt = undefined;
+      return nodes.every((node) => !node.hasAnsweredSince(probedAt));
+    }
+    if (nodes.every((node) => node.isQuiet)) {
+      race.probedAt = performance.now();
+      nodes.forEach((node) => node.probe(BACKGROUND_PROBE_MS, this.closing));
+    }
+    return false;
   }
 
   /**

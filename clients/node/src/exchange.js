@@ -8,6 +8,7 @@ import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
 /** @import * as http from "node:http" */
 /** @import { Socket } from "node:net" */
 /** @import { Node } from "./node.js" */
+/** @import { Repeats } from "./repeats.js" */
 /**
  * @typedef {object} Request
  * @property {string} target
@@ -16,6 +17,7 @@ import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
  * @property {boolean} [isWatch] The caller reads the response line by line. Such a request is never overdue.
  * @property {string[]} [lockedKeys] The keys for which it waits behind other transactions and conditional writes.
  * @property {string} [idempotencyKey]
+ * @property {Repeats} [repeats] The write may be sent again, even if an attempt may have been applied.
  * @property {AbortSignal} [signal]
  */
 /** @typedef {{ status: number, headers: http.IncomingHttpHeaders, body: Buffer }} Answer */
@@ -44,15 +46,17 @@ export class Exchange {
 
   /** @param {Node} node @param {Request} request @param {number} timeoutMs */
   constructor(node, request, timeoutMs) {
-    const { target, body, isWrite, isWatch, idempotencyKey, signal } = request;
+    const { target, body, isWrite, isWatch, idempotencyKey, repeats, signal } = request;
     signal?.throwIfAborted();
     this.node = node;
     this.#request = request;
     this.#timeoutMs = timeoutMs;
+    const ownKey = idempotencyKey === undefined ? undefined : { "Idempotency-Key": idempotencyKey };
+    const more = repeats?.headers(node) ?? ownKey;
     this.#outgoing = node.pool.request({
       method: isWrite || body !== undefined ? "POST" : "GET",
       path: target,
-      headers: idempotencyKey === undefined ? node.headers : { ...node.headers, "Idempotency-Key": idempotencyKey },
+      headers: more ? { ...node.headers, ...more } : node.headers,
       maxHeaderSize: HEADER_BYTES_MAX,
     });
     this.#outgoing.once("socket", (socket) => (this.socket = socket)).end(body);
@@ -105,7 +109,7 @@ export class Exchange {
   async #receive() {
     const answer = await this.#wait(this.#readAnswer());
     this.node.pending.delete(this);
-    this.node.markAnswered();
+    this.node.markAnswered(answer.headers.date);
     if (answer.status === 200) {
       return answer;
     }

@@ -16,6 +16,8 @@ export class Node {
    */
   pending = new Set();
   #answeredAt = -Infinity;
+  /** The header Date of the last answer. */
+  #date = "";
   #isProbed = false;
 
   /** @param {string} address @param {Record<string, string>} headers @param {SecureContext} [secureContext] */
@@ -29,6 +31,11 @@ export class Node {
 
   get hasAnswered() {
     return this.#answeredAt > -Infinity;
+  }
+
+  /** @param {number} time */
+  hasAnsweredSince(time) {
+    return this.#answeredAt >= time;
   }
 
   get isOverdue() {
@@ -53,7 +60,13 @@ export class Node {
     );
   }
 
-  markAnswered() {
+  /** The node's time, up to a second ahead. Only if a proxy removes Date is it this machine's time. */
+  get clockMs() {
+    return Date.parse(this.#date) + 1000 + performance.now() - this.#answeredAt || Date.now();
+  }
+
+  markAnswered(date = "") {
+    this.#date = date;
     this.#answeredAt = performance.now();
     this.isSilent = false;
   }

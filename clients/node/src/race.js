@@ -1,6 +1,6 @@
 // The exchanges of one request with one or more nodes.
 
-import { Unavailable } from "./errors.js";
+import { Unavailable, UnknownOutcome } from "./errors.js";
 import { Exchange } from "./exchange.js";
 import { OVERDUE_MS, startTimeout } from "./waiting.js";
 
@@ -13,6 +13,13 @@ export class Race {
    * @type {Set<Exchange>}
    */
   exchanges = new Set();
+  /** @type {Node[]} */
+  asked = [];
+  /**
+   * When the nodes of an overdue write were probed.
+   * @type {number | undefined}
+   */
+  probedAt;
   /**
    * The last error that was `Unavailable`.
    * @type {Unavailable | undefined}
@@ -35,10 +42,18 @@ export class Race {
 
   /** @param {Node} node */
   add(node) {
+    const { repeats, signal } = this.#request;
+    if (repeats && this.asked.length > 0) {
+      repeats.isInDoubt = true;
+    }
+    this.asked.push(node);
     const exchange = new Exchange(node, this.#request, this.#timeoutMs);
     this.exchanges.add(exchange);
     /** @param {unknown} outcome */
     const end = (outcome) => {
+      if (repeats && outcome instanceof UnknownOutcome && !signal?.aborted) {
+        outcome = repeats.asRetry(outcome);
+      }
       if (outcome instanceof Unavailable) {
         this.failure = outcome;
         this.exchanges.delete(exchange);

@@ -100,7 +100,12 @@ impl ClientBuilder {
         }
         let options = NodeOptions { headers: self.headers()?, ca_pem: self.ca_pem, identity_pem: self.identity_pem };
         let cluster = Cluster::new(&self.nodes, options, self.max_calls)?;
-        Ok(Client { cluster: Arc::new(cluster), consistency: self.consistency, timeouts: self.timeouts })
+        Ok(Client {
+            cluster: Arc::new(cluster),
+            consistency: self.consistency,
+            timeouts: self.timeouts,
+            has_receipts: true,
+        })
     }
 
     fn headers(&self) -> Result<HeaderMap, Error> {

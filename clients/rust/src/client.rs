@@ -21,6 +21,7 @@ pub struct Client {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) consistency: Consistency,
     pub(crate) timeouts: Timeouts,
+    pub(crate) has_receipts: bool,
 }
 
 impl Client {
@@ -58,6 +59,14 @@ impl Client {
     #[must_use]
     pub fn with_consistency(&self, consistency: Consistency) -> Client {
         Client { consistency, ..self.clone() }
+    }
+
+    /// Returns a clone that does or does not give a random idempotency key to increments, transactions and conditional
+    /// writes. By default a client does, so that it can repeat them. Without a key they cost less, but fail with
+    /// [`Error::UnknownOutcome`] if their answer is lost.
+    #[must_use]
+    pub fn with_receipts(&self, has_receipts: bool) -> Client {
+        Client { has_receipts, ..self.clone() }
     }
 
     /// Gives all clones these nodes instead of their present ones, as after a change of the cluster's members.
@@ -156,8 +165,21 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn transaction(&self, items: impl IntoIterator<Item = Item>) -> Result<Vec<ItemResult>, Error> {
-        let items: Vec<Item> = items.into_iter().collect();
+        self.transact(items.into_iter().collect(), None).await
+    }
+
+    /// Like [`Client::transaction`], but takes effect once, even if you call it again with this key within a day.
+    pub async fn transaction_with_key(
+        &self,
+        idempotency_key: impl Into<String>,
+        items: impl IntoIterator<Item = Item>,
+    ) -> Result<Vec<ItemResult>, Error> {
+        self.transact(items.into_iter().collect(), Some(idempotency_key.into())).await
+    }
+
+    async fn transact(&self, items: Vec<Item>, idempotency_key: Option<String>) -> Result<Vec<ItemResult>, Error> {
         let mut request = Request::read("/txn");
+        request.idempotency_key = idempotency_key;
         request.locked_keys = items.iter().filter_map(Item::written_key).collect();
         request.is_write = !request.locked_keys.is_empty();
         let request = request.with_body(transaction::encode(items)?);
@@ -212,6 +234,9 @@ impl Client {
     }
 
     pub(crate) async fn send(&self, request: &Request) -> Result<Answer, Error> {
+        if self.has_receipts && request.needs_receipt() {
+            return self.cluster.send_once(request, self.timeouts).await;
+        }
         self.cluster.send(request, self.timeouts).await
     }
 

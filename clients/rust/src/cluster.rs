@@ -193,11 +193,14 @@ impl Cluster {
         if result.as_ref().is_err_and(Error::is_node_failure) {
             self.probe_silent_nodes();
         }
-        result
+        match &request.repeats {
+            Some(repeats) => result.map_err(|error| repeats.as_retry(error)),
+            None => result,
+        }
     }
 
     async fn exchange(&self, request: &Request, timeout: Duration, release: impl FnMut()) -> Result<Answer, Error> {
-        let node = if request.is_write { self.node_for_write(timeout).await? } else { self.best_node() };
+        let node = if request.is_write { self.node_for_write(request, timeout).await? } else { self.best_node() };
         let reply = self.ask(node, request, timeout, release).await?;
         let node = Arc::clone(&reply.node);
         let result = reply.into_answer(request);
@@ -205,12 +208,14 @@ impl Cluster {
         result
     }
 
-    /// A write cannot be repeated once the kernel of a frozen node has taken it, so a doubtful node must answer first.
-    async fn node_for_write(&self, timeout: Duration) -> Result<Arc<Node>, Error> {
+    /// A plain write cannot be repeated once the kernel of a frozen node has taken it, so a doubtful node must answer
+    /// first. Any other needs the node's time, so even a single node must have answered.
+    async fn node_for_write(&self, request: &Request, timeout: Duration) -> Result<Arc<Node>, Error> {
         let count = lock(&self.nodes).len();
         for _ in 0..count {
             let node = self.best_node();
-            if count == 1 || self.is_answering(&node) {
+            let is_only_choice = count == 1 && (request.repeats.is_none() || node.health().answers > 0);
+            if is_only_choice || self.is_answering(&node) {
                 return Ok(node);
             }
             let probe = Request::probe();

@@ -110,6 +110,9 @@ impl Error {
         let text = body.message.unwrap_or_else(|| String::from_utf8_lossy(&answer.body).into_owned());
         let message = format!("{status}: {}", text.trim());
         let items = transaction::decode(answer).unwrap_or_default();
+        if is_write && body.outcome.as_deref() == Some("unknown") {
+            return Error::UnknownOutcome { code, message };
+        }
         if status == 412 {
             return Error::ConditionFailed { code, message, ttl: answer.seconds("x-kv-ttl"), items };
         }

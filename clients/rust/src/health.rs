@@ -1,6 +1,7 @@
 //! What a client knows about whether a node answers.
 
 use std::cmp::Reverse;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
@@ -10,6 +11,8 @@ use crate::Error;
 pub(crate) struct Health {
     pub(crate) answers: u64,
     pub(crate) answered_at: Option<Instant>,
+    /// The header `Date` of the last answer.
+    date: Option<SystemTime>,
     pub(crate) failed_at: Option<Instant>,
     /// When a call has last become overdue.
     pub(crate) overdue_at: Option<Instant>,
@@ -38,7 +41,16 @@ impl Health {
         !self.is_silent && !self.is_stalled && self.overdue_calls == 0
     }
 
-    pub(crate) fn record_answer(&mut self) {
+    /// Returns the node's time, up to a second ahead. Only if a proxy removes `Date` is it this machine's time.
+    pub(crate) fn clock(&self) -> SystemTime {
+        match self.date.zip(self.answered_at) {
+            Some((date, answered_at)) => date + Duration::from_secs(1) + answered_at.elapsed(),
+            None => SystemTime::now(),
+        }
+    }
+
+    pub(crate) fn record_answer(&mut self, date: Option<&str>) {
+        self.date = date.and_then(|text| httpdate::parse_http_date(text).ok());
         self.answers += 1;
         self.answered_at = Some(Instant::now());
         self.is_stalled = false;
@@ -49,8 +61,6 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -1,4 +1,4 @@
-//! Waits for a response, and sends a read to further nodes while it is overdue.
+//! Waits for a response, and sends the request to further nodes while it is overdue, if that is safe.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,11 +59,17 @@ impl Cluster {
                 }
             }
             next = self.node_for_hedge(request, &attempts);
+            if let (Some(_), Some(repeats)) = (&next, &request.repeats) {
+                repeats.mark_in_doubt();
+            }
         }
     }
 
     fn node_for_hedge(&self, request: &Request, attempts: &[Attempt<'_>]) -> Option<Arc<Node>> {
-        if request.is_write {
+        // A second attempt competes with the first for its keys, so a node that is only slow keeps the write.
+        // A node is probed after its first silent check, so only the second proves that it is not just slow.
+        let is_answering = |attempt: &Attempt<'_>| !attempt.is_finished && attempt.silent_checks < 2;
+        if request.is_write && (request.repeats.is_none() || attempts.iter().any(is_answering)) {
             return None;
         }
         let node = self.best_node_among(|node| attempts.iter().all(|attempt| !Arc::ptr_eq(&attempt.node, node)))?;
@@ -78,6 +84,8 @@ struct Attempt<'a> {
     node: Arc<Node>,
     /// The number of the node's answers when this attempt began, or was last found overdue.
     answers_seen: u64,
+    /// How often in a row the attempt was found overdue without any new answer of the node.
+    silent_checks: u32,
     is_overdue: bool,
     is_finished: bool,
 }
@@ -85,7 +93,14 @@ struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     fn begin(cluster: &'a Cluster, node: &Arc<Node>) -> Attempt<'a> {
         let answers_seen = node.health().answers;
-        Attempt { cluster, node: Arc::clone(node), answers_seen, is_overdue: false, is_finished: false }
+        Attempt {
+            cluster,
+            node: Arc::clone(node),
+            answers_seen,
+            silent_checks: 0,
+            is_overdue: false,
+            is_finished: false,
+        }
     }
 
     fn mark_overdue(&mut self) {
@@ -95,7 +110,8 @@ impl<'a> Attempt<'a> {
             health.overdue_calls += 1;
             health.overdue_at = Some(Instant::now());
         }
-        health.is_stalled |= health.answers == self.answers_seen;
+        self.silent_checks = if health.answers == self.answers_seen { self.silent_checks + 1 } else { 0 };
+        health.is_stalled |= self.silent_checks > 0;
         self.answers_seen = health.answers;
     }
 

@@ -84,6 +84,7 @@ mod node;
 mod options;
 mod patience;
 mod pool;
+mod repeats;
 mod request;
 mod retry;
 mod row;

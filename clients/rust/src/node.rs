@@ -122,7 +122,10 @@ impl Node {
         timeout: Duration,
         on_progress: impl Fn(),
     ) -> Result<Reply, Error> {
-        let http = request.to_http(&self.headers)?;
+        let mut http = request.to_http(&self.headers)?;
+        if let Some(repeats) = &request.repeats {
+            http.headers_mut().insert("x-kv-until", repeats.until_ms(&self).into());
+        }
         let mut connection = match self.pool.take() {
             Some(connection) => connection,
             None => self.connect(timeout).await?,
@@ -141,7 +144,7 @@ impl Node {
         let result = within(timeout, exchange).await;
         let may_have_written = request.is_write && connection.has_open_request();
         let (answer, rest) = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
-        self.health().record_answer();
+        self.health().record_answer(answer.header("date"));
         Ok(Reply { node: self, connection, answer, rest })
     }
 

@@ -1,6 +1,7 @@
 //! A request that can be sent to any node, and its answer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use http_body_util::Full;
 use hyper::{HeaderMap, Method};
 
 use crate::Error;
+use crate::repeats::Repeats;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
@@ -16,6 +18,8 @@ pub(crate) struct Request {
     body: Bytes,
     pub(crate) is_write: bool,
     pub(crate) idempotency_key: Option<String>,
+    /// Is set for a write that may be sent again, even if an attempt may have been applied.
+    pub(crate) repeats: Option<Arc<Repeats>>,
     /// The keys for which a node makes this request wait behind other transactions and conditional writes.
     pub(crate) locked_keys: BTreeSet<String>,
 }
@@ -58,6 +62,11 @@ impl Request {
     /// Returns true for a put that a node treats as a conditional write.
     pub(crate) fn is_conditional(&self) -> bool {
         self.query.contains_key("if") || self.query.get("ttl").is_some_and(|ttl| ttl == "keep")
+    }
+
+    /// Returns true for an increment, a conditional write, a transaction that writes, and a write with a key.
+    pub(crate) fn needs_receipt(&self) -> bool {
+        self.is_write && (!self.locked_keys.is_empty() || self.path == "/incr" || self.idempotency_key.is_some())
     }
 
     pub(crate) fn with_body(mut self, body: serde_json::Value) -> Request {

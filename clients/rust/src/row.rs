@@ -49,6 +49,8 @@ pub(crate) struct RowFields {
     value: Option<String>,
     base64: Option<String>,
     ends: Option<u64>,
+    /// Replaces a value that was too large to be included.
+    pub(crate) bytes: Option<u64>,
 }
 
 impl RowFields {

@@ -130,6 +130,9 @@ pub(crate) fn decode(answer: &Answer) -> Result<Vec<ItemResult>, Error> {
     let now = node_time(answer);
     let mut results = Vec::new();
     for fields in items {
+        if answer.status == 200 && fields.bytes.is_some() {
+            return Err(Error::decode("the transaction was applied, but the values that it has read were lost"));
+        }
         let (Some(key), Some(version)) = (fields.key.clone(), fields.version.clone()) else {
             return Err(Error::decode("a result has no key or no version"));
         };

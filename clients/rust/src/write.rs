@@ -37,7 +37,7 @@ impl Put {
         self
     }
 
-    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
+    /// Lets the write take effect once, even if you call it again within a day, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self
@@ -83,7 +83,7 @@ impl Delete {
         self
     }
 
-    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
+    /// Lets the write take effect once, even if you call it again within a day, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self
@@ -183,6 +183,12 @@ impl Incr {
         self.request.set("if", condition.encode());
         self
     }
+
+    /// Lets the write take effect once, even if you call it again within a day, as after [`Error::UnknownOutcome`].
+    pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
+        self.request.idempotency_key = Some(key.into());
+        self
+    }
 }
 
 impl IntoFuture for Incr {
@@ -218,7 +224,7 @@ impl Expire {
         self
     }
 
-    /// Lets a node recognise a repetition of this write, as after [`Error::UnknownOutcome`].
+    /// Lets the write take effect once, even if you call it again within a day, as after [`Error::UnknownOutcome`].
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.request.idempotency_key = Some(key.into());
         self

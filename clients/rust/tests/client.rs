@@ -58,7 +58,7 @@ async fn skip(seconds: u64) {
 #[tokio::test]
 async fn a_call_that_has_spent_most_of_the_callers_deadline_in_a_queue_waits_until_it_has_outlasted_it() -> TestResult {
     let (listener, address) = listen().await?;
-    let kv = Client::builder([address]).timeout(Duration::MAX).build()?;
+    let kv = Client::builder([address]).timeout(Duration::MAX).build()?.with_receipts(false);
     let write = || kv.delete("a").condition(Condition::Present).into_future();
     let mut first = Vec::new();
     for _ in 0..8 {

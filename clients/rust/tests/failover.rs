@@ -117,7 +117,7 @@ async fn calls_at_a_frozen_node_hold_up_no_others() -> TestResult {
     // The limits of all requests, and of the conditional writes of one key.
     for (limit, is_conditional) in [(64, false), (8, true)] {
         let (first, second) = (Stub::start(frozen).await?, Stub::start(healthy).await?);
-        let kv = client(&[&first])?;
+        let kv = client(&[&first])?.with_receipts(false);
         let write = || if is_conditional { kv.delete("a").condition(Condition::Present) } else { kv.delete("a") };
         for _ in 0..limit {
             tokio::spawn(write().into_future());

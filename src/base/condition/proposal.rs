@@ -88,6 +88,8 @@ pub(crate) enum TransactionStep<E = OwnedEntry> {
     /// Puts the intent on the key, once that has no other. Replicas with a full disk refuse if the transaction
     /// `adds_data` to the key, because they cannot refuse after the commit.
     Lock { adds_data: bool },
+    /// Stores the intent again above this version, so that a plain write which replaces it lies above that too.
+    Raise(Version),
     /// Replaces the intent by this row.
     Apply(E),
     /// Removes the intent.
@@ -197,6 +199,7 @@ impl<E> TransactionStep<E> {
     fn map_entry<'a, T>(&'a self, convert: impl FnOnce(&'a E) -> T) -> TransactionStep<T> {
         match self {
             Self::Lock { adds_data } => TransactionStep::Lock { adds_data: *adds_data },
+            Self::Raise(version) => TransactionStep::Raise(*version),
             Self::Apply(row) => TransactionStep::Apply(convert(row)),
             Self::Unlock => TransactionStep::Unlock,
             Self::Commit(record) => TransactionStep::Commit(convert(record)),
@@ -225,7 +228,8 @@ impl Effect {
 }
 
 impl Output {
-    /// The output of an apply whose intent may have been replaced by a write with a lower version than the commit's.
+    /// The output of an apply or a raise whose intent may have been replaced by a write with a lower version than the
+    /// commit's.
     pub(crate) const OVERWRITTEN: Output = Output::Integer(1);
 }
 

@@ -12,7 +12,8 @@
 //! there. If a key appeared twice instead, both its entries would be applied, and the earlier write could win.
 
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, State};
+use crate::base::limits::RENEWAL_BYTES_MAX;
+use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, State, is_receipt_key};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
 
@@ -48,9 +49,14 @@ pub(crate) fn record_key(number: u64) -> [u8; 9] {
     key
 }
 
-/// True unless this committed record only deletes.
+/// True unless a full disk is to accept this committed record. That is so if its values are only receipts, and those
+/// that could be renewals. If they are not, a full disk has refused their locks.
 pub(crate) fn has_values(record: &OwnedEntry) -> bool {
-    let has_value = |lock: &Lock<'_>| lock.new_row.is_some_and(|row| !row.is_deletion());
+    let has_value = |lock: &Lock<'_>| match lock.new_row.filter(|_| !is_receipt_key(lock.key)).map(|row| row.metadata())
+    {
+        Some((meta, State::Live { value, .. })) => meta.expiry_ms.is_none() || value.len() > RENEWAL_BYTES_MAX,
+        _ => false,
+    };
     Record::of_row(record.as_entry()).is_none_or(|record| record.entries().any(has_value))
 }
 

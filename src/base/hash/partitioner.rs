@@ -1,7 +1,8 @@
 //! Pure. The partitioner, which maps a key to its slice of the ring and to its shard.
 //!
 //! A key that contains the group separator is placed by its *group*: its beginning, up to and including the first
-//! separator. Any other key is placed by all of its bytes. This decides where keys are stored, so it must never change.
+//! separator. The key of a receipt contains the hash that places it. Any other key is placed by all of its bytes. This
+//! decides where keys are stored, so it must never change.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::KeyHash;
 use crate::base::limits::GROUP_SEPARATOR_BYTES_MAX;
-use crate::base::record::is_reserved_key;
+use crate::base::record::{is_receipt_key, is_reserved_key};
 use crate::base::slices::Slice;
 
 /// The rule by which a data directory places keys. It is serialized as its group separator.
@@ -48,7 +49,13 @@ impl Partitioner {
     #[inline]
     pub(crate) fn hash(self, key: &[u8]) -> PlacementHash {
         let whole_key = KeyHash::of(key);
-        let group = if self.has_groups() { self.group_of(key).map_or(whole_key, KeyHash::of) } else { whole_key };
+        let group = if is_receipt_key(key) {
+            KeyHash(u128::from_le_bytes(*key[1..].first_chunk().expect("the key of a receipt is longer")))
+        } else if self.has_groups() {
+            self.group_of(key).map_or(whole_key, KeyHash::of)
+        } else {
+            whole_key
+        };
         PlacementHash { group, whole_key }
     }
 
@@ -84,6 +91,11 @@ impl PlacementHash {
     pub(crate) fn shard(self, shards: u16) -> u16 {
         let low = u128::from(self.group.0 as u64);
         ((low * u128::from(shards)) >> 64) as u16
+    }
+
+    /// Returns the bytes by which the key of a receipt gets the same replicas and the same shard.
+    pub(crate) fn to_bytes(self) -> [u8; 16] {
+        self.group.0.to_le_bytes()
     }
 
     /// The hash that tells the key from the others of its group.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::failure::{explain, prepend_hint};
 use super::pages::{Pages, Range, key_lines};
-use super::shared_flags::{Bytes, Connection, bytes, condition, explain_prefix_switch, key};
+use super::shared_flags::{Bytes, Connection, Repeats, bytes, condition, explain_prefix_switch, key};
 use super::{confirm, not_done, print};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::args::{ArgError, Command, Help, SINGLE_VALUED, usage_error};
@@ -47,6 +47,8 @@ pub(in crate::cli) struct Del {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
+    repeats: Repeats,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -59,7 +61,7 @@ impl Command for Del {
 
     fn run(self) -> Result<ExitCode, StartError> {
         self.check()?;
-        let nodes = &mut self.connection.client()?;
+        let nodes = &mut self.repeats.client(&self.connection)?;
         if let Some(word) = self.keys.iter().chain(&self.prefix).find(|word| word.ends_with(b"*")) {
             self.connection.hint_at_wildcard(word);
         }
@@ -94,6 +96,9 @@ impl Del {
             ([], None) => Err(usage_error("del needs a KEY, or -prefix")),
             // An unset shell variable must not delete all data.
             ([], Some(prefix)) if prefix.is_empty() => Err(usage_error("-prefix is empty: that would be every key")),
+            ([], Some(_)) if self.repeats.idempotency_key.is_some() => {
+                Err(usage_error("-idempotency-key goes with a KEY, not with -prefix"))
+            }
             ([_, ..], Some(_)) => Err(usage_error("del takes keys or -prefix, not both")),
             (_, None) if self.dry_run => Err(usage_error("-dry-run goes with -prefix")),
             _ => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::shared_flags::{Bytes, Connection, condition, key, ttl};
+use super::shared_flags::{Bytes, Connection, Repeats, condition, key, ttl};
 use super::{print, version_line};
 use crate::cli::StartError;
 use crate::cli::args::{Command, Help, SINGLE_VALUED};
@@ -22,6 +22,8 @@ pub(in crate::cli) struct Expire {
     #[arg(long)]
     version: bool,
     #[command(flatten)]
+    repeats: Repeats,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -34,7 +36,7 @@ impl Command for Expire {
     };
 
     fn run(self) -> Result<ExitCode, StartError> {
-        let mut nodes = self.connection.client()?;
+        let mut nodes = self.repeats.client(&self.connection)?;
         let write_options = WriteOptions { ttl: Some(self.ttl), ..self.condition.unwrap_or_default() };
         let response = nodes.write(Method::Post, key_target("/expire", &self.key), None, write_options)?;
         if self.version {

@@ -22,7 +22,7 @@ use crate::base::condition::record::{Record, RecordState};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::history::read_time::{ReadTime, show_read_time};
 use crate::base::limits::SCAN_BUFFER_BYTES;
-use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved_key};
+use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_receipt_key, is_reserved_key};
 use crate::base::row_meta::TransactionId;
 use crate::base::slices::Slices;
 use crate::cli::StartError;
@@ -339,7 +339,8 @@ async fn from_trees(
     let mut is_output_open = Ok(true);
     let mut refusal = None;
     let mut take = |row: Row<'_>, holders: &[usize]| {
-        if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
+        let is_internal = is_receipt_key(row.key) || is_reserved_key(row.key);
+        if is_internal || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
         let entry = committed.new_entry(row).unwrap_or(row.entry);

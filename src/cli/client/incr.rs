@@ -1,12 +1,11 @@
-//! `kvstore incr`: adds to a counter. Like any write without a version as its condition, the request is never sent
-//! again after an attempt that may have been applied.
+//! `kvstore incr`: adds to a counter.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use super::failure::explain;
 use super::print;
-use super::shared_flags::{Bytes, Connection, TOKEN_NOTE, key, ttl};
+use super::shared_flags::{Bytes, Connection, Repeats, TOKEN_NOTE, key, ttl};
 use crate::cli::StartError;
 use crate::cli::args::{Command, Help, usage_error};
 use crate::http::Method;
@@ -29,6 +28,8 @@ pub(in crate::cli) struct Incr {
     #[arg(long, value_name = "duration", value_parser = ttl)]
     ttl: Option<Duration>,
     #[command(flatten)]
+    repeats: Repeats,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -40,7 +41,7 @@ impl Command for Incr {
             "Put -- before a KEY that begins with a dash.",
             TOKEN_NOTE,
             "Exit codes: 0 done, 1 beyond -min or -max, 2 usage, 3 not done (refused, not an integer, or no answer),\n\
-             4 unknown: the increment may have been applied, and was not sent again",
+             4 unknown: the increment may have been applied",
         ],
         wrong_operands: "incr needs one KEY, and takes the amount as -by",
         ..Help::KEYS
@@ -57,8 +58,9 @@ impl Command for Incr {
             }
         }
         let write_options = WriteOptions { ttl: self.ttl.map(Ttl::After), ..WriteOptions::default() };
-        let response = self.connection.client()?.write(Method::Post, target, None, write_options);
-        let if_unknown = "it may have been counted or not; if you repeat it, it may count twice";
+        let response = self.repeats.client(&self.connection)?.write(Method::Post, target, None, write_options);
+        let if_unknown =
+            "it may have been counted or not; a repeat may count twice, unless both have one -idempotency-key";
         let response = response.map_err(|error| explain(error, if_unknown))?;
         print(&[response.body.trim_ascii_end(), b"\n"].concat())?;
         Ok(ExitCode::SUCCESS)

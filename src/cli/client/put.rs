@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::shared_flags::{Bytes, Connection, bytes, condition, key, ttl};
+use super::shared_flags::{Bytes, Connection, Repeats, bytes, condition, key, ttl};
 use super::{print, print_hint, read_standard_input, version_line};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::cli::StartError;
@@ -27,6 +27,8 @@ pub(in crate::cli) struct Put {
     #[arg(long)]
     version: bool,
     #[command(flatten)]
+    repeats: Repeats,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -40,7 +42,7 @@ impl Command for Put {
 
     fn run(self) -> Result<ExitCode, StartError> {
         let quiet = self.connection.quiet;
-        let mut nodes = self.connection.client()?;
+        let mut nodes = self.repeats.client(&self.connection)?;
         if self.value.as_deref() == Some(b"-") {
             print_hint(quiet, "the value is the text \"-\"; to read standard input, leave out VALUE");
         }

@@ -10,14 +10,14 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use super::pages::Range;
 use super::print_hint;
 use crate::base::history::read_time::{READ_TIME_FORMS, ReadTime};
-use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::limits::{IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::quote::quoted;
 use crate::cli::StartError;
 use crate::cli::args::url::{check_address_list, parse_node_list};
 use crate::cli::args::{ArgError, Command, Help, QUIET, SINGLE_VALUED, SharedFlag, usage_error, usual_error};
 use crate::cli::config::parse::{consistency, duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
-use crate::remote::client::{Client, Options, WriteOptions};
+use crate::remote::client::{Client, Options, Receipts, WriteOptions};
 
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
@@ -90,6 +90,36 @@ impl Connection {
         }
         print_hint(self.quiet, &hint);
     }
+}
+
+/// The flags that say whether a write can be repeated.
+#[derive(clap::Args)]
+pub(super) struct Repeats {
+    /// take effect once, even if the command is run again with this text within a day
+    #[arg(long, value_name = "text", group = SINGLE_VALUED, value_parser = idempotency_key)]
+    pub(super) idempotency_key: Option<String>,
+    /// send no random idempotency key; that costs less, but the write cannot be repeated if its answer is lost
+    #[arg(long, conflicts_with = "idempotency_key")]
+    no_receipt: bool,
+}
+
+impl Repeats {
+    pub(super) fn client(&self, connection: &Connection) -> Result<Client, StartError> {
+        let receipts = match &self.idempotency_key {
+            Some(key) => Receipts::OwnKey(key.clone()),
+            None if self.no_receipt => Receipts::Off,
+            None => Receipts::RandomKeys,
+        };
+        Ok(connection.client()?.with_receipts(receipts))
+    }
+}
+
+fn idempotency_key(text: &str) -> Result<String, String> {
+    let is_printable = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    if !is_printable || !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.trim().len()) {
+        return Err(format!("1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"));
+    }
+    Ok(text.to_owned())
 }
 
 /// A prefix, as an operand or as a flag.
@@ -228,7 +258,7 @@ impl Help {
     pub(super) const KEYS: Help = Help {
         shared_flags: &[
             url("nodes to connect to [KVSTORE_URL, or the node that is configured here]. If one is silent or answers \
-                 503, the next is tried; for a write, only if it was certainly not applied or -if names a version"),
+                 503, the next is tried; for a plain put or deletion, only if it was certainly not applied"),
             SharedFlag::new("w", "number of replicas that must store a write [the node's setting]"),
             SharedFlag::new("r", "number of replicas that must answer a read [the node's setting]"),
             CONSISTENCY,

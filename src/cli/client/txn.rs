@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use super::failure::explain;
-use super::shared_flags::{Connection, TOKEN_NOTE, timeout};
+use super::shared_flags::{Connection, Repeats, TOKEN_NOTE, timeout};
 use super::{UNKNOWN, not_done, print, read_standard_input};
 use crate::base::limits::TRANSACTION_BODY_BYTES_MAX;
 use crate::base::text;
@@ -14,6 +14,8 @@ use crate::remote::client::{Client, WriteOptions};
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Txn {
+    #[command(flatten)]
+    repeats: Repeats,
     #[command(flatten)]
     connection: Connection,
 }
@@ -33,7 +35,7 @@ impl Command for Txn {
         notes: &[
             TOKEN_NOTE,
             "Exit codes: 0 done, 1 a condition or a bound is false, 2 usage, 3 not done (refused, or no answer),\n\
-             4 unknown: the transaction may have been applied, and was not sent again",
+             4 unknown: the transaction may have been applied",
         ],
         wrong_operands: "txn reads standard input: kvstore txn < FILE",
         ..Help::CLIENT
@@ -43,12 +45,12 @@ impl Command for Txn {
         if self.connection.r.is_some() {
             return Err(usage_error("txn takes -w or -consistency, but not -r"));
         }
-        send(&mut self.connection.client()?, self.connection.quiet)?;
+        send(&mut self.repeats.client(&self.connection)?, self.connection.quiet)?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Sends a transaction and prints the response. It is never sent again after an attempt that may have been applied.
+/// Sends a transaction and prints the response.
 fn send(nodes: &mut Client, quiet: bool) -> Result<(), StartError> {
     let input = read_standard_input("transaction", TRANSACTION_BODY_BYTES_MAX, quiet)?;
     let input = text::decode(&input);
@@ -58,7 +60,8 @@ fn send(nodes: &mut Client, quiet: bool) -> Result<(), StartError> {
         return Err(not_done(StartError::new(error, hint)));
     }
     let body = Some(input.text.into_bytes());
-    let if_unknown = "all of it or none was applied; repeat it only if one of its conditions prevents a second effect";
+    let if_unknown =
+        "all of it or none was applied; repeat it only if -idempotency-key or a condition prevents a second effect";
     let response = nodes.write(Method::Post, "/txn".to_owned(), body, WriteOptions::default());
     let response = response.map_err(|error| explain(error, if_unknown))?;
     // The usual exit code for a failed output would say that nothing was done.

@@ -96,6 +96,12 @@ impl<'a> CurrentRow<'a> {
         matches!(write.effect, Effect::Replace | Effect::KeepValue) && meta.expiry_ms.is_some() && is_same_small_value
     }
 
+    /// True if a size limit allows `write`, because it makes the value shorter or renews it.
+    pub(crate) fn is_shrunk_or_renewed_by(&self, write: &ConditionalWrite) -> bool {
+        let new_bytes = write.change.as_entry().client_view(0).0.value().map_or(0, <[u8]>::len);
+        self.value().is_some_and(|value| new_bytes < value.len()) || self.is_renewed_by(write)
+    }
+
     /// Returns the metadata and the value or tombstone that `change` writes over this row. The caller adds an
     /// increment.
     pub(crate) fn new_content(&self, effect: Effect, change: Entry<'a>) -> (Metadata, State<'a>) {

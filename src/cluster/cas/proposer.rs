@@ -145,9 +145,13 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Queues a request for the next attempt. Returns false if the queue is full.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) -> bool {
-        if let Command::Step(TransactionStep::Apply(row), _) = &proposal.command {
-            // The commit version comes from another clock, and no row is stored below the version that clients see.
-            self.seen = self.seen.max(row.as_entry().visible_version());
+        // The commit version comes from another clock, and no row is stored below the version that clients see.
+        match &proposal.command {
+            Command::Step(TransactionStep::Apply(row), _) => {
+                self.seen = self.seen.max(row.as_entry().visible_version())
+            }
+            Command::Step(TransactionStep::Raise(version), _) => self.seen = self.seen.max(*version),
+            _ => {}
         }
         let has_capacity = self.queue.has_capacity_for(&proposal.command);
         if has_capacity {
@@ -208,6 +212,11 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
     /// True if requests wait for an intent, so that [`Proposer::check_blocked`] must be called periodically.
     pub(crate) fn has_blocked(&self) -> bool {
         self.queue.has_blocked()
+    }
+
+    /// See [`CasQueue::only_adds_data`].
+    pub(crate) fn only_adds_data(&self) -> bool {
+        self.queue.only_adds_data()
     }
 
     /// See [`CasQueue::blocking_intent`].

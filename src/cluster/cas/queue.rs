@@ -177,11 +177,12 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
 
     /// True if a request of this step will almost certainly write, so that a read before its round would only delay it.
     pub(crate) fn expects_write(&self) -> bool {
-        use TransactionStep::{Apply, Commit, Unlock};
+        use TransactionStep::{Apply, Commit, Raise, Unlock};
         let mut commands = self.active.iter().map(|request| &request.proposal.command);
         // A round that finds an intent would delay its owner, and a new intent would block the other requests.
         let can_lock = self.blocked.intent.is_none() && self.active.iter().all(|request| request.locks_for().is_some());
-        can_lock || commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Unlock, _)))
+        can_lock
+            || commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Raise(_) | Unlock, _)))
     }
 
     /// True if all requests of this step are conditional writes of clients.

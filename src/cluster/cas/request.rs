@@ -66,7 +66,7 @@ impl<A> Request<A> {
             Command::Expire(_) => Evaluation::Done(Verdict::written(current.stored.version)),
             Command::Write(write) => self.evaluate_write(write, current),
             Command::Step(step, id) if step::is_done(step, *id, current) => {
-                Evaluation::Done(step::verdict(step, current))
+                Evaluation::Done(step::verdict(step, *id, current))
             }
             Command::Step(TransactionStep::Lock { .. }, _) if current.intent.is_some() => Evaluation::Blocked,
             Command::Step(..) => Evaluation::Write,

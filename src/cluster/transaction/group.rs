@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::expiry::{Moment, RecentExpiry};
-use super::items::{Evaluated, describe_rejected, evaluate, read_result};
+use super::items::{Evaluated, describe_rejected, evaluate, fill_receipt, read_result};
 use crate::base::bugs::{self, Bug};
 use crate::base::condition::record::{Lock, Record, RecordState};
 use crate::base::condition::transaction::{Declined, Item, ItemResult, TransactionResult};
@@ -30,7 +30,14 @@ struct KeyState {
 /// True if a transaction with these items may join a group.
 pub(crate) fn may_merge(items: &[Item]) -> bool {
     let mut writes = items.iter().filter_map(|item| item.write.as_ref()).peekable();
-    items.len() <= GROUP_KEYS_MAX && writes.peek().is_some() && writes.all(|write| is_small(&write.change))
+    client_items(items).count() <= GROUP_KEYS_MAX
+        && writes.peek().is_some()
+        && writes.all(|write| is_small(&write.change))
+}
+
+/// Returns the items that count towards the limits of a group. Receipts do not, because they are small.
+fn client_items(items: &[Item]) -> impl Iterator<Item = &Item> {
+    items.iter().filter(|item| !item.is_receipt())
 }
 
 /// True if a group may hold this row in memory.
@@ -42,12 +49,13 @@ pub(crate) fn is_small(row: &OwnedEntry) -> bool {
 /// each key, which has no condition, and writes if any of them does.
 pub(crate) fn pack<'a>(transactions: impl Iterator<Item = &'a [Item]>) -> (usize, Vec<Item>) {
     let mut by_key: BTreeMap<&[u8], &Item> = BTreeMap::new();
+    let mut key_count = 0;
     let mut item_count = 0;
     let mut count = 0;
     for items in transactions {
-        let new_keys = items.iter().filter(|item| !by_key.contains_key(&*item.key)).count();
-        item_count += items.len();
-        if by_key.len() + new_keys > GROUP_KEYS_MAX || item_count > GROUP_ITEMS_MAX {
+        key_count += client_items(items).filter(|item| !by_key.contains_key(&*item.key)).count();
+        item_count += client_items(items).count();
+        if key_count > GROUP_KEYS_MAX || item_count > GROUP_ITEMS_MAX {
             break;
         }
         for item in items {
@@ -82,7 +90,9 @@ impl<'a> Group<'a> {
         let mut rejected = Vec::new();
         for (index, item) in items.iter().enumerate() {
             let state = self.keys.get(&*item.key)?;
-            let row = CurrentRow::of(state.writes.last().or(state.validated.as_ref()), self.moment.to_ms);
+            let is_blind = item.is_receipt() && bugs::is_active(Bug::GroupIgnoresOwnReceipts);
+            let written = state.writes.last().filter(|_| !is_blind);
+            let row = CurrentRow::of(written.or(state.validated.as_ref()), self.moment.to_ms);
             let evaluation = evaluate(item, &row, self.moment.to_ms);
             let is_replaced = item.write.is_some() && evaluation.is_ok();
             if RecentExpiry::in_the_way(&row, self.moment, is_replaced).is_some()
@@ -103,11 +113,12 @@ impl<'a> Group<'a> {
         Some(Err(Declined::Rejected { item, why, all: all.collect() }))
     }
 
-    fn accept(&mut self, items: &[Item], evaluated: Vec<Evaluated>, version: Version) -> Vec<ItemResult> {
+    fn accept(&mut self, items: &[Item], mut evaluated: Vec<Evaluated>, version: Version) -> Vec<ItemResult> {
         self.accepted += 1;
+        evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
+        fill_receipt(items, &mut evaluated);
         let mut results = Vec::new();
-        for (item, mut evaluation) in items.iter().zip(evaluated) {
-            evaluation.set_commit_version(version);
+        for (item, evaluation) in items.iter().zip(evaluated) {
             let state = self.keys.get_mut(&*item.key).expect("an evaluated key is validated");
             state.writes.extend(evaluation.new_row);
             results.push(evaluation.result);

@@ -3,7 +3,8 @@
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Effect, Rejection};
-use crate::base::condition::transaction::{Item, ItemResult, RejectedItem};
+use crate::base::condition::receipt::ReceiptHead;
+use crate::base::condition::transaction::{Item, ItemResult, ItemWrite, RejectedItem};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
@@ -24,7 +25,7 @@ pub(crate) enum Expected {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Evaluated {
     pub result: ItemResult,
-    /// The row for the committed record, if the item writes.
+    /// The row for the committed record, if the item changes its key.
     pub new_row: Option<OwnedEntry>,
     /// The stored version of the validated row. For a locked key, that is the ballot of the lock.
     pub stored_version: Version,
@@ -61,7 +62,8 @@ impl Expected {
 
 /// Returns what a read of this row shows to the client.
 pub(crate) fn read_result(row: &CurrentRow<'_>) -> ItemResult {
-    ItemResult { version: row.lineage.first, value: row.value().map(Box::from), expiry_ms: row.expiry_ms }
+    let value = row.value().map(Box::from);
+    ItemResult { version: row.lineage.first, value, expiry_ms: row.expiry_ms, omitted_bytes: None }
 }
 
 /// Describes the item at `index`, which cannot be applied to what was `found`. Its value must fit into `bytes_left`.
@@ -71,9 +73,8 @@ pub(crate) fn describe_rejected(
     mut found: ItemResult,
     bytes_left: &mut usize,
 ) -> RejectedItem {
-    let omitted_bytes = found.value.take_if(|value| value.len() > *bytes_left).map(|value| value.len());
-    *bytes_left -= found.value.as_deref().map_or(0, <[u8]>::len);
-    RejectedItem { index, key: items[index].key.clone(), found, omitted_bytes }
+    found.limit_value(bytes_left);
+    RejectedItem { index, key: items[index].key.clone(), found }
 }
 
 /// Evaluates an item on its validated row.
@@ -83,6 +84,15 @@ pub(crate) fn describe_rejected(
 pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result<Evaluated, Rejection> {
     let effect = item.effect();
     let version = row.stored.version;
+    if let Some(write) = &item.write {
+        if write.until_ms.is_some_and(|until_ms| until_ms < now_ms) && !is_until_ignored() {
+            return Err(Rejection::ConditionFalse);
+        }
+        if has_written(write, row) {
+            let result = ItemResult { version: row.lineage.first, ..ItemResult::default() };
+            return Ok(Evaluated { result, new_row: None, stored_version: version });
+        }
+    }
     row.check(item.condition, item.if_present, effect)?;
     let Some(write) = &item.write else {
         return Ok(Evaluated { result: read_result(row), new_row: None, stored_version: version });
@@ -97,6 +107,40 @@ pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result
     let lineage = Some(Lineage { first: version, ..row.lineage });
     let new_row = Some(Metadata { lineage, ..meta }.wrap(Version::ZERO, state));
     let value = sum.map(|sum| sum.into_bytes().into());
-    let result = ItemResult { version, value, expiry_ms: None };
+    let result = ItemResult { version, value, ..ItemResult::default() };
     Ok(Evaluated { result, new_row, stored_version: version })
+}
+
+fn is_until_ignored() -> bool {
+    bugs::is_active(Bug::UntilIgnored) || bugs::is_active(Bug::UntilCheckedOnArrival)
+}
+
+/// True if the row comes from an earlier attempt that has left no receipt, as one does beside a member of 0.18.0.
+fn has_written(write: &ItemWrite, row: &CurrentRow<'_>) -> bool {
+    let idempotency_hash = write.change.as_entry().metadata().0.idempotency_hash;
+    idempotency_hash.is_some()
+        && idempotency_hash == row.idempotency_hash
+        && row.is_present() == write.value().is_some()
+}
+
+/// Stores the results of a transaction in its receipt, if its first item is one that has no answer yet. The results
+/// must have their final versions.
+pub(crate) fn fill_receipt(items: &[Item], evaluated: &mut [Evaluated]) {
+    let (Some((first, items @ [_, ..])), [receipt, evaluated @ ..]) = (items.split_first(), evaluated) else {
+        return;
+    };
+    let Some(row) = receipt.new_row.as_mut().filter(|_| first.is_receipt()) else {
+        return;
+    };
+    let head = first.write.as_ref().and_then(ItemWrite::value).and_then(|value| ReceiptHead::split(value).ok());
+    let (head, _) = head.expect("the item of a receipt has its head");
+    if head.is_single_write
+        && items[0].effect().increment().is_some()
+        && let Some(counter) = &evaluated[0].new_row
+    {
+        // Unlike a transaction, `/incr` tells when its counter expires.
+        evaluated[0].result.expiry_ms = counter.as_entry().metadata().0.expiry_ms;
+    }
+    let value = head.with_results(items, evaluated.iter().map(|evaluation| &evaluation.result));
+    *row = row.as_entry().metadata().0.wrap(Version::ZERO, State::Live { value: &value, text: false });
 }

@@ -17,6 +17,7 @@ pub(in crate::cluster) fn is_done(step: &TransactionStep, id: TransactionId, cur
     let record = || Record::of_row(current.stored).filter(|record| record.id == id);
     match step {
         TransactionStep::Lock { .. } => current.intent == Some(id),
+        TransactionStep::Raise(version) => current.intent != Some(id) || current.stored.version > *version,
         TransactionStep::Apply(applied) if bugs::is_active(Bug::ApplyIgnoresIntent) => {
             applied.as_entry().client_view(0).0.version == current.lineage.first
         }
@@ -29,14 +30,17 @@ pub(in crate::cluster) fn is_done(step: &TransactionStep, id: TransactionId, cur
 }
 
 /// Returns the result of a step that [is done](is_done).
-pub(in crate::cluster) fn verdict(step: &TransactionStep, current: &CurrentRow<'_>) -> Verdict {
+pub(in crate::cluster) fn verdict(step: &TransactionStep, id: TransactionId, current: &CurrentRow<'_>) -> Verdict {
     let Lineage { first, base } = current.lineage;
-    let committed = match step {
-        TransactionStep::Apply(row) => row.as_entry().metadata().0.lineage,
-        _ => None,
+    let is_overwritten = match step {
+        // Only a plain write replaces an intent, and it changes `base`. A lower version is also what a purge leaves.
+        TransactionStep::Apply(row) => {
+            let committed = row.as_entry().metadata().0.lineage;
+            committed.is_some_and(|committed| base != committed.base || first < committed.first)
+        }
+        TransactionStep::Raise(_) => current.intent != Some(id),
+        _ => false,
     };
-    // Only a plain write replaces an intent, and it changes `base`. A lower version is also what a purge leaves.
-    let is_overwritten = committed.is_some_and(|committed| base != committed.base || first < committed.first);
     Verdict::new(current.stored.version, Ok(if is_overwritten { Output::OVERWRITTEN } else { Output::None }))
 }
 
@@ -57,7 +61,7 @@ pub(crate) fn new_row(
         row(first, Metadata { intent, ..meta }, state)
     };
     match step {
-        TransactionStep::Lock { .. } => with_intent(Some(id)),
+        TransactionStep::Lock { .. } | TransactionStep::Raise(_) => with_intent(Some(id)),
         TransactionStep::Unlock => with_intent(None),
         TransactionStep::Apply(applied) => {
             let (meta, state) = applied.as_entry().metadata();

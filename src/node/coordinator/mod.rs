@@ -47,6 +47,7 @@ pub(super) mod waiting_reads;
 mod waits;
 pub(super) mod write;
 
+pub(crate) use self::transaction::once::{Once, SizeRule};
 use std::rc::Rc;
 
 use self::batch::Batch;

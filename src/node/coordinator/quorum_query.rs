@@ -20,6 +20,7 @@ use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
+use crate::base::record::is_receipt_key;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -239,7 +240,8 @@ impl Coordinator {
         };
         // A promise of the replicas with room would stay open, and the round that closes it rewrites the value.
         let shard = hash.shard(core.shards.owners.shards());
-        let added = only_adds_data.then_some(hash).into_iter();
+        // Only a full replica itself knows whether it has room for a receipt.
+        let added = (only_adds_data && !is_receipt_key(key)).then_some(hash).into_iter();
         if let Err(failure) =
             core.replicas().check_room(core.shards.local(shard), replies.quorum, replies.targets(), added)
         {
@@ -381,6 +383,7 @@ pub(super) fn reply_of(response: PeerResponse) -> Reply {
         PeerResponse::Preempted(by) => Err(Failure::Preempted(by)),
         PeerResponse::Refused(RefusalReason::Busy) => Err(Failure::Busy),
         PeerResponse::Refused(RefusalReason::Full) => Err(Failure::Full(FreeSpace::Unknown)),
+        PeerResponse::Refused(RefusalReason::FullOfReceipts) => Err(Failure::Full(FreeSpace::NoneForReceipts)),
         _ => Err(Failure::Lost),
     })
 }

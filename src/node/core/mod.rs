@@ -22,7 +22,7 @@ use self::timers::Timers;
 use self::trusted_time::TrustedTime;
 use super::messages::address::{ReplyTo, RequestTag, Timer};
 use super::messages::epoch::DrainStep;
-use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply};
+use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
 use super::messages::outcome::Outcome;
 use super::peer::clock_bound::ClockWriter;
 use super::peer::link::peers::{NotSent, Peers};
@@ -89,6 +89,18 @@ impl Core {
     #[inline]
     pub(crate) fn peers_mut(&mut self) -> Option<&mut Peers> {
         self.cluster.as_mut().map(|cluster| &mut cluster.peers)
+    }
+
+    /// Tells all cores that this node writes or holds receipts, unless they know.
+    pub(crate) fn announce_receipts(&mut self) {
+        if self.note_receipts() {
+            broadcast(&self.shards.rt, &mut self.shards.port, || MsgKind::HasReceipts);
+        }
+    }
+
+    /// Makes this core refuse members that would show receipts to clients. Returns true if it has not done so before.
+    pub(crate) fn note_receipts(&mut self) -> bool {
+        self.peers_mut().is_some_and(|peers| !std::mem::replace(&mut peers.releases.has_receipts, true))
     }
 
     /// Returns `None` on a standalone node.

@@ -329,6 +329,7 @@ impl<'r> EventLoop<'r> {
                     self.router.on_reply(CoordinatorTicket::ReadingClient(client).into(), reply);
                 }
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
+                MsgKind::HasReceipts => drop(self.router.core.note_receipts()),
                 MsgKind::PopularKey(key) => self.router.coordinator.on_popular_key(&self.router.core, key),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;

@@ -89,6 +89,7 @@ pub(in crate::node) async fn load_cluster_state(
     core.shards.clock.observe(clock_floor);
     cluster.members.rollback_guard.restore(rt, &clock);
     cluster.peers.generations = clock.generations;
+    cluster.peers.releases = clock.releases;
     cluster.members.origin = origin;
     cluster.members.restore(&mut cluster.peers, &stored, old.as_ref());
     core.shards.shared.placement.set(cluster.members.placement_id(&cluster.peers));

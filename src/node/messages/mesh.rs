@@ -96,6 +96,8 @@ pub(crate) enum MsgKind {
     Sizes(SizeMessage),
     /// Several transactions are writing the key with this fingerprint.
     PopularKey(u64),
+    /// This node has begun to write or hold receipts.
+    HasReceipts,
 
     /// The sender's current view of the cluster.
     ViewChanged(ClusterView),

@@ -50,6 +50,7 @@ use crate::base::version::Version;
 use crate::data_dir::epoch_file::EpochFile;
 use crate::data_dir::{self, BadFile};
 use crate::node::peer::link::peers::Peers;
+use crate::node::peer::link::releases::Releases;
 use crate::node::peer::small_file::SmallFile;
 use crate::node::shared::cluster_view::RollbackState;
 use crate::rt::Rt;
@@ -107,6 +108,8 @@ pub(crate) struct ClockFile {
     pub generations: BTreeMap<String, Generation>,
     #[serde(default, skip_serializing_if = "SkippedGenerations::is_empty")]
     skipped: SkippedGenerations,
+    #[serde(flatten)]
+    pub releases: Releases,
 }
 
 impl ClockFile {
@@ -190,6 +193,7 @@ fn encode(bound_ms: u64, rollback_state: RollbackState, guard: &RollbackGuard, p
         era,
         generations,
         skipped,
+        releases: peers.releases,
     })
 }
 

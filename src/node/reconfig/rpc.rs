@@ -199,6 +199,7 @@ impl OpenRpc {
         let answer = HelloResponse::read(fields::pairs(head.fields()))
             .map_err(|bad| ReportFailure::Other(format!("bad answer to the handshake: {bad}")))?;
         answer.hello.check_version().map_err(ReportFailure::TooOld)?;
+        peers.check_knows_receipts(&answer.hello).map_err(ReportFailure::TooOld)?;
         let (own, theirs) = (peers.partitioner(), answer.hello.partitioner);
         // A waiting node only asks to be added. The separators are compared when the member calls back.
         if own != theirs && peers.member_table.role != Role::Waiting {

@@ -27,7 +27,7 @@ use crate::node::messages::mesh::{
     VersionBound,
 };
 use crate::node::shards::digest_reply;
-use crate::node::shared::failure::Failure;
+use crate::node::shared::failure::{Failure, FreeSpace};
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
 use crate::wire::protocol::epochs::EpochMessage;
@@ -153,7 +153,7 @@ impl LinkContext<'_> {
     ) -> Result<bool, RefusalReason> {
         let hash = self.shards.partitioner().hash(row.key);
         let shard = hash.shard(self.shards.owners.shards());
-        if only_adds_data && self.shards.local(shard).is_some_and(|store| store.refuses_puts()) {
+        if only_adds_data && self.shards.local(shard).is_some_and(|store| store.refuses_value_of(row.key)) {
             return Err(RefusalReason::Full);
         }
         let reply_to = ReplyTo::Peer(writer.request_id);
@@ -445,6 +445,7 @@ impl From<Failure> for RefusalReason {
     fn from(failure: Failure) -> RefusalReason {
         match failure {
             Failure::Busy => RefusalReason::Busy,
+            Failure::Full(FreeSpace::NoneForReceipts) => RefusalReason::FullOfReceipts,
             Failure::Full(_) => RefusalReason::Full,
             Failure::Closed | Failure::LogFailed => RefusalReason::Closed,
             Failure::Unreadable | Failure::Damaged(_) => RefusalReason::Unreadable,

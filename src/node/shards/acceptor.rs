@@ -146,8 +146,8 @@ impl Shards {
             );
             return Ok(());
         };
-        if only_adds_data && store.refuses_puts() {
-            return Err(self.disk_full_failure(shard));
+        if only_adds_data {
+            self.check_room_for(shard, &key)?;
         }
         self.observe(ballot);
         if let Some(own) = store.acceptor.refusing_round(&store, &key, matches!(reply_to, ReplyTo::Coordinator(_))) {

@@ -54,7 +54,7 @@ use super::shared::task::Requests;
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{CONNECTION_WARNING_PERIOD, MEMORY_WAIT_TIMEOUT, SPARE_BYTES_MAX};
-use crate::base::record::Row;
+use crate::base::record::{Row, is_receipt_key};
 use crate::base::slab::Slab;
 use crate::base::version::{Clock, Version};
 use crate::rt::Rt;
@@ -404,6 +404,17 @@ impl Shards {
             _ if full.is_some_and(|store| store.refuses_deletions()) => FreeSpace::Exhausted,
             _ => FreeSpace::Bytes(space.free_bytes),
         }))
+    }
+
+    /// Fails if this core has the shard, and would refuse a new value of `key` for lack of space.
+    pub(crate) fn check_room_for(&self, shard: u16, key: &[u8]) -> Result<(), Failure> {
+        let Some(store) = self.local(shard).filter(|store| store.refuses_value_of(key)) else {
+            return Ok(());
+        };
+        if is_receipt_key(key) && !store.refuses_deletions() {
+            return Err(Failure::Full(FreeSpace::NoneForReceipts));
+        }
+        Err(self.disk_full_failure(shard))
     }
 
     /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.

@@ -63,6 +63,8 @@ pub(crate) enum FreeSpace {
     Bytes(u64),
     /// Not even deletions have room.
     Exhausted,
+    /// Deletions have room, but receipts have used up their share of it.
+    NoneForReceipts,
     /// There are free bytes, but no file can be created.
     NoInodes,
     /// The file system takes no writes, however much of it is free.

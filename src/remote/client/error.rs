@@ -1,5 +1,6 @@
 //! Pure. Maps a response, or the lack of one, to an error, and decides whether another node may be tried.
 
+use std::time::Duration;
 use std::{fmt, io};
 
 use serde::Deserialize;
@@ -15,8 +16,9 @@ pub(crate) enum RequestKind {
     /// A write that is never sent again once it may have been applied, because that could undo a later write. This
     /// includes `if=absent`, which is true again after a deletion.
     Write,
-    /// A write whose condition names a version. It is applied at most once, however often it is sent.
-    IdempotentWrite,
+    /// A write with an idempotency key. It is applied at most once, however often it is sent, and only within this
+    /// time.
+    RepeatableWrite(Duration),
 }
 
 /// The failure of a request.
@@ -90,6 +92,8 @@ impl Error {
             Some("unmatched" | "out_of_bounds") => (Kind::ConditionFailed, message),
             // The node's message lists all endpoints.
             Some("no_such_endpoint") => (Kind::NotDone, "no such endpoint"),
+            // This attempt is not applied. Only the sender knows whether there are others.
+            Some("too_late") if matches!(request, RequestKind::RepeatableWrite(_)) => (Kind::NotDone, message),
             _ if body["outcome"] == "unknown" => (Kind::Unknown, message),
             _ if is_failed_write && !is_refusal(response, &body) => (Kind::Unknown, message),
             // The outcome may describe only the failed items, while the others are stored.
@@ -132,6 +136,11 @@ impl Error {
         let indexes = Vec::<usize>::deserialize(&self.body["failed_items"]).ok()?;
         let is_valid = (1..count).contains(&indexes.len()) && indexes.iter().all(|index| *index < count);
         is_valid.then_some(indexes)
+    }
+
+    /// True for the errors that all attempts of a write with an idempotency key get alike.
+    pub(super) fn is_in_receipt(&self) -> bool {
+        matches!(self.code(), "unmatched" | "out_of_bounds" | "not_found" | "not_an_integer" | "overflow")
     }
 
     pub(crate) fn is_busy_with_backup(&self) -> bool {

@@ -12,7 +12,7 @@ use crate::remote::{Request, Server, once, resolve};
 
 /// How long a node may take to accept a connection while others remain to be tried. It allows for one lost packet.
 const FAILOVER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// At most one read in this time goes to further nodes, so that a command adds little to an overload.
+/// At most one request in this time goes to further nodes, so that a command adds little to an overload.
 const HEDGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -22,7 +22,7 @@ impl Client {
         self.nodes_from_current()
     }
 
-    fn nodes_from_current(&self) -> Vec<String> {
+    pub(super) fn nodes_from_current(&self) -> Vec<String> {
         let mut nodes = self.options.nodes.clone();
         nodes.rotate_left(self.node_index);
         nodes
@@ -36,11 +36,17 @@ impl Client {
         kind: RequestKind,
         may_be_applied: &mut bool,
     ) -> Result<Response, Error> {
+        // The time limit stays fixed once an attempt is in doubt, so that none can outlast that one's receipt.
+        if let RequestKind::RepeatableWrite(duration) = kind
+            && !*may_be_applied
+        {
+            self.limit_time(request, duration)?;
+        }
         let mut nodes = self.nodes_from_current();
         let mut untried = nodes.clone();
         let mut declined = None;
         loop {
-            let outcome = self.send_to_one_of(&mut untried, request, kind);
+            let outcome = self.send_to_one_of(&mut untried, request, kind, may_be_applied);
             if let Some(position) = untried.iter().position(|name| name == self.current()) {
                 untried.remove(position);
             }
@@ -71,19 +77,25 @@ impl Client {
     }
 
     /// Sends a request to one of `untried`, which becomes the current node. Empties the list if none of them answers.
+    /// Sets `may_be_applied` if a write has gone to several.
     fn send_to_one_of(
         &mut self,
         untried: &mut Vec<String>,
         request: &mut Request,
         kind: RequestKind,
+        may_be_applied: &mut bool,
     ) -> Result<Response, ClientError> {
         let timeout = self.options.timeout;
         self.choose_node(untried).map_err(|error| ClientError { sent: false, error })?;
         if untried.len() == 1 {
             return self.send_to_current(request, kind, timeout);
         }
-        if kind == RequestKind::Read && request.method == Method::Get {
-            let response = self.read_hedged(untried, request).map_err(|error| ClientError { sent: true, error })?;
+        let is_repeatable = matches!(kind, RequestKind::RepeatableWrite(_));
+        if is_repeatable || kind == RequestKind::Read && request.method == Method::Get {
+            let outcome = self.send_hedged(untried, request);
+            let copies = self.connection.hedged_copies;
+            *may_be_applied |= is_repeatable && copies > 1;
+            let response = outcome.map_err(|error| ClientError { sent: copies > 0, error })?;
             // These two are repeated at the same node, with another token or after a pause.
             if response.status != 401 && !response.is_rate_limited() {
                 return Ok(response);
@@ -92,20 +104,25 @@ impl Client {
         self.send_to_current(request, kind, timeout.min(FAILOVER_CONNECT_TIMEOUT))
     }
 
-    /// Switches to the first of `untried` that answers `/ready`, with any status, unless the current node has answered
-    /// or is the only one. A write cannot be repeated once a frozen node's kernel has taken it.
+    /// Probes the nodes in `untried`, unless the current node has answered or is the only one. A plain write cannot be
+    /// repeated once a frozen node's kernel has taken it.
     fn choose_node(&mut self, untried: &mut Vec<String>) -> io::Result<()> {
         if self.server.is_some() || self.options.nodes.len() == 1 {
             return Ok(());
         }
+        self.probe(untried)
+    }
+
+    /// Switches to the first of `untried` that answers `/ready`, with any status.
+    pub(super) fn probe(&mut self, untried: &mut Vec<String>) -> io::Result<()> {
         let server = self.begin_hedged(untried, &mut Request::new(Method::Get, "/ready"), HEDGE_DELAY)?;
         self.connection.finish_unstreamed(self.options.timeout)?;
         self.server = Some(server);
         Ok(())
     }
 
-    /// Sends a read to the current node, and to the others in `untried` if it is slow to answer.
-    fn read_hedged(&mut self, untried: &mut Vec<String>, request: &mut Request) -> io::Result<Response> {
+    /// Sends a request to the current node, and to the others in `untried` if it is slow to answer.
+    fn send_hedged(&mut self, untried: &mut Vec<String>, request: &mut Request) -> io::Result<Response> {
         let sent_at = self.clock.now();
         let delay = HEDGE_DELAY.max(self.may_hedge_at - sent_at);
         let server = self.begin_hedged(untried, request, delay)?;
@@ -128,8 +145,8 @@ impl Client {
             self.credentials.reload();
         }
         self.credentials.authorize(request);
-        let read = Hedged { request, names: untried, first_delay, timeout: self.options.timeout };
-        let server = self.connection.begin_hedged(&read).inspect_err(|_| untried.clear())?;
+        let hedged = Hedged { request, names: untried, first_delay, timeout: self.options.timeout };
+        let server = self.connection.begin_hedged(&hedged).inspect_err(|_| untried.clear())?;
         let position = |names: &[String]| names.iter().position(|name| *name == server.host).expect("it was asked");
         self.node_index = position(&self.options.nodes);
         let passed_over = position(untried);

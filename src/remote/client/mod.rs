@@ -5,6 +5,7 @@ mod credentials;
 mod error;
 mod failover;
 mod options;
+mod repeats;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -18,7 +19,7 @@ pub(crate) use self::credentials::Credentials;
 pub(crate) use self::error::{Cause, Error, Kind, RequestKind};
 use self::error::{is_declined, is_from_node};
 pub(crate) use self::options::{Options, Ttl, WriteOptions};
-use crate::base::condition::Condition;
+pub(crate) use self::repeats::{DATE_RESOLUTION_MS, Receipts};
 use crate::base::history::read_time::ReadTime;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -27,7 +28,6 @@ use crate::http::client::put_query_value;
 use crate::http::fields::{PREFIX_LENGTH_FIELD, UNTIL_FIELD};
 use crate::remote::connection::{Connection, LastFields, Response};
 use crate::remote::{Request, Server};
-use crate::rt::linux::random_u64;
 use crate::rt::threaded::Clock;
 
 /// The initial and the maximum backoff before a request is retried.
@@ -46,7 +46,7 @@ pub(crate) struct Client {
     server: Option<Server>,
     connection: Connection,
     clock: Clock,
-    /// When a read may next go to a second node.
+    /// When a request may next go to a second node.
     may_hedge_at: Instant,
     /// See [`Client::for_bulk`].
     is_bulk: bool,
@@ -57,6 +57,7 @@ pub(crate) struct Client {
     /// The last server that has turned out to be a proxy in front of nodes.
     proxy: Option<Server>,
     credentials: Credentials,
+    receipts: Receipts,
 }
 
 impl Client {
@@ -76,6 +77,7 @@ impl Client {
             node_index: 0,
             server: None,
             connection,
+            receipts: Receipts::RandomKeys,
         })
     }
 
@@ -221,18 +223,15 @@ impl Client {
             };
             put_parameter(&mut target, name, value.as_bytes());
         }
-        let idempotency_key = write_options.condition.map(|condition| {
+        if let Some(condition) = write_options.condition {
             let present = if write_options.if_present { "present," } else { "" };
             put_parameter(&mut target, "if", format!("{present}{condition}").as_bytes());
-            format!("{:016x}{:016x}", random_u64(), random_u64())
-        });
+        }
+        let is_conditional = write_options.condition.is_some() || write_options.ttl == Some(Ttl::Keep);
+        let is_plain = !is_conditional && (target.starts_with("/kv/") || target.starts_with("/delete"));
         let mut request = Request::new(method, self.with_consistency(target, "w", self.options.w));
         request.body = body;
-        let kind = match write_options.condition {
-            Some(Condition::Is(_)) => RequestKind::IdempotentWrite,
-            _ => RequestKind::Write,
-        };
-        self.call(request.with("Idempotency-Key", idempotency_key.as_deref()), kind)
+        self.call_write(request, is_plain)
     }
 
     /// Sends the items of a batch, if there are any. If they delete the keys of a prefix, the node logs that.
@@ -290,7 +289,8 @@ impl Client {
     }
 
     /// Sends a request and turns an error response into an error. A request that is refused for overload is repeated
-    /// until the timeout, and a bulk client retries other transient failures too.
+    /// until the timeout, as is a [`RequestKind::RepeatableWrite`] that is in doubt. A bulk client retries other
+    /// transient failures too.
     pub(crate) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, Error> {
         let mut request = accepting_json(request);
         let mut pause = BACKOFF_MIN;
@@ -311,11 +311,13 @@ impl Client {
             let deadline = *deadline.get_or_insert(self.clock.now() + self.options.timeout);
             let is_safe_to_repeat = kind != RequestKind::Write || error.kind == Kind::NotDone;
             let is_overloaded = was_declined && error.code() == "overloaded";
-            let may_retry = is_overloaded || self.is_bulk && is_transient && is_safe_to_repeat;
+            let is_repeatable = matches!(kind, RequestKind::RepeatableWrite(_));
+            let is_in_doubt = may_be_applied || error.kind == Kind::Unknown;
+            let needs_repeat =
+                is_repeatable && (is_transient && is_in_doubt || matches!(error.code(), "contended" | "too_late"));
+            let may_retry = is_overloaded || needs_repeat || self.is_bulk && is_transient && is_safe_to_repeat;
             if !may_retry || self.clock.now() >= deadline {
-                // An earlier attempt may even be what made the condition false. Somebody else has then written the
-                // key since, or the idempotency key would have matched, and a bulk command needs to know no more.
-                let is_conclusive = error.kind == Kind::Unknown || self.is_bulk && error.kind != Kind::NotDone;
+                let is_conclusive = error.kind == Kind::Unknown || is_repeatable && error.is_in_receipt();
                 if may_be_applied && !is_conclusive {
                     error.kind = Kind::Unknown;
                     error.message.insert_str(0, "an attempt has an unknown outcome, and then: ");

@@ -193,7 +193,7 @@ impl SimCluster {
     /// then send it only what that release knows.
     fn announce_release(&self, node: u16) {
         if self.plan.mixes_releases() && node == 2 {
-            let is_previous = self.node(node).starts.is_multiple_of(2);
+            let is_previous = self.node(node).starts.is_multiple_of(2) && !self.recorder.may_have_receipts.get();
             let version = if is_previous { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
             let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());
             self.world.set_rewrite(node, Rewrite { from, to });

@@ -15,7 +15,7 @@ use super::cluster::SimCluster;
 use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::plan::Plan;
 use super::recorder::Recorder;
-use super::transaction_client::clocks;
+use super::repeater::Repeater;
 use crate::checker::encoding::Keys;
 use crate::checker::past::workload::{self, KEYS, MIXED_KEY, WEAK_KEY};
 use crate::checker::record::Anomaly;
@@ -24,6 +24,7 @@ use crate::checker::transactions::call::{Call, CallResult, Operation};
 use crate::rt::sim::wall_ms_at;
 
 const WRITER_IDS: [u16; 2] = [940, 941];
+const REPEATER_ID: u16 = 942;
 const WEAK_WRITER_ID: u16 = 945;
 const FIRST_CROWD_ID: u16 = 946;
 const READER_IDS: [u16; 2] = [950, 951];
@@ -58,6 +59,30 @@ pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
     }
 }
 
+/// Adds a writer that repeats its writes with an `Idempotency-Key`, if the nodes keep history.
+pub(super) fn start_repeater(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
+    if cluster.variation().history.is_none() {
+        return;
+    }
+    let client = ConditionalClient::new(cluster, REPEATER_ID, plan, recorder);
+    let mut repeater = Repeater::new(REPEATER_ID, plan.seed);
+    let mut rng = fastrand::Rng::with_seed(plan.seed ^ u64::from(REPEATER_ID) << 32);
+    client.rt.clone().spawn(async move {
+        for _ in 0..client.plan.bursts {
+            let node = client.recorder.target_node(&client.plan, rng.u16(1..=client.plan.nodes));
+            let value = client.recorder.next_value().cast_signed();
+            let operation = workload::draw(&mut rng, value, Some(wall_ms_at(client.rt.now())));
+            if operation.items()[0].key != WEAK_KEY
+                && let Some(call) = repeater.execute(&client, node, &operation, &keys()).await
+            {
+                record_write(&client.recorder, node, call);
+            }
+            client.await_next_burst().await;
+        }
+        client.finish();
+    });
+}
+
 /// Starts a client that reads the past after all faults are healed, if the nodes keep history.
 pub(super) fn audit(cluster: &SimCluster, plan: &Plan, recorder: &Rc<Recorder>) {
     if let Some(retention) = cluster.variation().history {
@@ -68,7 +93,7 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Plan, recorder: &Rc<Recorder>) 
 
 pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
     let calls = recorder.past_calls.borrow();
-    let orders_keys = clocks(plan).is_some();
+    let orders_keys = plan.clocks().is_some();
     let excused = calls.check(orders_keys).map_err(|text| Anomaly { key: KEYS.start, text })?;
     recorder.count(|counts| {
         counts.excused_preempted_attempt += excused.preempted_attempts;
@@ -84,7 +109,7 @@ async fn write_bursts(mut client: ConditionalClient, id: u16, popular: Option<u1
     let mut rng = fastrand::Rng::with_seed(plan.seed ^ u64::from(id) << 32);
     for _ in 0..plan.bursts {
         let node = client.recorder.target_node(&plan, rng.u16(1..=plan.nodes));
-        let now_ms = clocks(&plan).map(|_| wall_ms_at(client.rt.now()));
+        let now_ms = plan.clocks().map(|_| wall_ms_at(client.rt.now()));
         let value = client.recorder.next_value().cast_signed();
         let (node, operation) = match popular {
             Some(key) => (client.node_of_crowd(), workload::draw_on_popular_key(&mut rng, key, value, now_ms)),
@@ -108,8 +133,12 @@ async fn write(client: &mut ConditionalClient, node: u16, operation: Operation) 
     let request = (&operation, operation.request(&keys(), level).bytes("node"));
     let (is_done, call) = client.execute(node, request, false, interpret).await;
     if let Some(call) = call {
-        client.recorder.add_step(call.complete, Some(KEYS.start), format!("node {node}, {call}"));
-        client.recorder.past_calls.borrow_mut().writes.push(call);
+        record_write(&client.recorder, node, call);
     }
     is_done
+}
+
+fn record_write(recorder: &Recorder, node: u16, call: Call) {
+    recorder.add_step(call.complete, Some(KEYS.start), format!("node {node}, {call}"));
+    recorder.past_calls.borrow_mut().writes.push(call);
 }

@@ -22,7 +22,6 @@ use crate::sim::conditional_client::ConditionalClient;
 use crate::sim::connection::json_request;
 use crate::sim::plan::Plan;
 use crate::sim::recorder::Recorder;
-use crate::sim::transaction_client::clocks;
 
 const AUDIT_READS: usize = 12;
 /// A time must be this far within its window, or else it may leave the window during the read.
@@ -75,7 +74,7 @@ impl Reader {
     /// History must have lasted, unless a disk fault or a wrong clock may have shortened it.
     pub(super) async fn audit(mut self) {
         let faults = self.client.plan.faults;
-        let is_readable = clocks(&self.client.plan).is_some() && !faults.flip;
+        let is_readable = self.client.plan.clocks().is_some() && !faults.flip;
         let has_disk_faults = faults.full_disks || faults.failing_disks || faults.rot;
         let has_lasted = is_readable && !has_disk_faults;
         self.are_hints_delivered = weak_writes::are_hints_delivered(&mut self.client).await;
@@ -188,7 +187,7 @@ impl Reader {
     async fn page(&mut self, nodes: &[u16], form: Form, target: &str, must_succeed: bool) -> Option<Vec<(u16, Shown)>> {
         let recorder = Rc::clone(&self.client.recorder);
         let node = recorder.target_node(&self.client.plan, *self.rng.choice(nodes)?);
-        let has_wrong_clocks = clocks(&self.client.plan).is_none();
+        let has_wrong_clocks = self.client.plan.clocks().is_none();
         let interpret = |(_, complete), reply: &Reply| {
             match reply {
                 Reply::Answer { status: 410, .. } => recorder.count(|counts| counts.past_refused += 1),

@@ -70,7 +70,8 @@ impl Client {
     /// Sends a request that must either fail or get the status `expected`. Returns the version and any JSON.
     async fn send(&mut self, request: &[u8], expected: u16) -> Option<(Version, Value)> {
         let plan = &self.client.plan;
-        let node = self.rng.u16(1..=plan.nodes);
+        // The node that only pretends to run the previous release would write receipts, as that release cannot.
+        let node = if plan.mixes_releases() { 1 } else { self.rng.u16(1..=plan.nodes) };
         let pause_ms = self.rng.u64(1..=plan.think_ms_max);
         self.client.rt.sleep(Duration::from_millis(pause_ms)).await;
         let interpret = |_, reply: &Reply| match reply {

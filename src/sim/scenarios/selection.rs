@@ -9,6 +9,8 @@ use crate::sim::plan::Plan;
 pub(in crate::sim) struct Scenarios {
     pub transaction_clients: u16,
     pub has_crowd: bool,
+    /// True if further clients repeat their writes to the keys of the transactions, and to those of the past.
+    pub has_repeaters: bool,
     pub has_prefix_client: bool,
     pub has_retries: bool,
     pub has_mistakes: bool,
@@ -41,9 +43,11 @@ impl Scenarios {
         }
         // A member on a new disk may not know yet that it is empty.
         let may_back_up = !faults.are_none() && !faults.new_disk;
+        let may_repeat = !faults.are_none() && plan.clocks().is_some() && !plan.mixes_releases();
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),
             has_crowd: has_crowd(plan),
+            has_repeaters: may_repeat && transaction_clients(plan.seed) > 0 && is_drawn(plan, 0x6f6e_6365, 2),
             has_prefix_client: is_drawn(plan, 0x6c69_7374, 6),
             has_retries: !faults.are_none() && is_drawn(plan, 0x6964_656d, 5),
             has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),

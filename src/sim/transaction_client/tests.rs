@@ -1,6 +1,7 @@
 //! Short runs with only the transaction clients, and with the timing that exposes each wrong shortcut of the protocol.
 
 mod fast_paths;
+mod repeats;
 
 use super::*;
 use crate::base::bugs;
@@ -8,6 +9,7 @@ use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::sized;
+use crate::base::time::Instant;
 use crate::checker::transactions::call::Item;
 use crate::sim::cluster::HostResources;
 use crate::sim::plan::Faults;
@@ -75,9 +77,10 @@ impl Fault {
 /// `a` reads the first key, `+a` increments it and `=a` puts a value. A request with an increment is a transaction,
 /// and may have several items. In a transaction, `^a` puts a value if the key has none, and `~a` deletes it. `%a` is an
 /// increment outside a transaction, and `?` a random request. A script that begins with `crowd: ` is that of a
-/// client in the crowd.
+/// client in the crowd. With `repeats: ` after that, the client repeats its writes with an `Idempotency-Key`, and with
+/// `repeats late: ` often after their receipts have expired.
 fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
-    let mut requests = script.trim_start_matches("crowd: ").split("; ").cycle();
+    let mut requests = script.rsplit(": ").next().unwrap_or(script).split("; ").cycle();
     move |workload, keys, unique| {
         let first = keys.start;
         let by = unique.cast_signed();
@@ -156,7 +159,11 @@ fn run_phases(
     }
     for (id, script) in (AUDITOR_ID + 1..).zip(scripts) {
         let is_in_crowd = script.starts_with("crowd: ");
-        let client = TransactionClient { is_in_crowd, ..TransactionClient::new(cluster, id, plan, recorder) };
+        let mut repeater = script.contains("repeats").then(|| Repeater::new(id, plan.seed));
+        if let Some(repeater) = repeater.as_mut().filter(|_| script.contains("repeats late")) {
+            repeater.very_late_one_in = 6;
+        }
+        let client = TransactionClient { is_in_crowd, repeater, ..TransactionClient::new(cluster, id, plan, recorder) };
         client.client.rt.clone().spawn(client.work(follow(script)));
     }
     let mut rng = fastrand::Rng::with_seed(plan.seed);
@@ -213,8 +220,13 @@ fn assert_caught(bug: Bug, replication_factor: u16, fault: Fault, scripts: &[&'s
 }
 
 fn assert_caught_by(bug: Bug, run_seed: impl Fn(u64) -> Result<Report, Violation>) {
+    assert_shows(bug, "no serial order", run_seed);
+}
+
+/// Searches for a seed whose violation contains `symptom` with the bug, and checks that it passes without.
+fn assert_shows(bug: Bug, symptom: &str, run_seed: impl Fn(u64) -> Result<Report, Violation>) {
     bugs::inject(Some(bug));
-    let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|violation| violation.0.contains("no serial order")));
+    let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|violation| violation.0.contains(symptom)));
     bugs::inject(None);
     let seed = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
     eprintln!("{bug:?} is caught by seed {seed}");
@@ -306,7 +318,7 @@ fn run_timed(
     let faults = Faults { skews: has_skews, ..Faults::default() };
     let mut plans =
         (0..).map(|seed| Plan { replication_factor: 1, timeout: Duration::from_secs(2), faults, ..plan(seed, 2) });
-    let plan = Rc::new(plans.find(|plan| clocks(plan).is_some()).unwrap());
+    let plan = Rc::new(plans.find(|plan| plan.clocks().is_some()).unwrap());
     let recorder = Rc::default();
     let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
     until_all_serve(&mut cluster)?;

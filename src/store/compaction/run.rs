@@ -3,7 +3,7 @@
 //! Of several rows with the same key, only the one with the highest version is written, regardless of its source. A
 //! tombstone is purged only if it is older than `Store::purge_before`, which combines `GC_GRACE`, the purge limit and a
 //! confirmed clock, and if no table or memtable outside the inputs may hold an older version of its key. An expired
-//! value first becomes a tombstone with the same version.
+//! value first becomes a tombstone with the same version. Receipts are dropped without any of these checks.
 //!
 //! References to blobs are copied as they are. A large value that is still in a table moves to a blob file, but only if
 //! the shard has blob files already. An upgrade alone therefore changes no format.
@@ -28,8 +28,9 @@ use super::outputs::Outputs;
 use super::picker::Compaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::receipt;
 use crate::base::hash::KeyHash;
-use crate::base::record::{Entry, OwnedEntry};
+use crate::base::record::{Entry, OwnedEntry, Row, is_receipt_key};
 use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::feed::purge_delay::PurgeDelay;
@@ -164,7 +165,7 @@ impl<'a> Compactor<'a> {
                 self.store.unlink_obsolete(self.job.pace).await;
             }
             // An expired value leaves a tombstone, because an older value may lie in another table or replica.
-            let expired = self.tombstone_if_expired(stored.entry, expired_ms);
+            let expired = self.tombstone_if_expired(key, stored.entry, expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
             let purges = self.may_purge(part, key, &entry, purge_before) && !purge_delay.keeps(&entry)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
@@ -178,7 +179,7 @@ impl<'a> Compactor<'a> {
                 may_install &= !needed;
                 self.store.repair_state_mut().on_purge(&entry);
                 Some(Newest::Purged(entry))
-            } else if is_cleaned_up(key) {
+            } else if is_cleaned_up(key) || self.drops_receipt(key, entry, expired_ms) {
                 None
             } else if self.superseded == Superseded::Drop
                 && let Some(successor) = self.find_successor(&mut newer_rows, key, entry.version).await?
@@ -210,10 +211,20 @@ impl<'a> Compactor<'a> {
     }
 
     /// Returns the tombstone that replaces a value which has expired by `expired_ms`, and invalidates its cached row.
-    fn tombstone_if_expired(&self, entry: Entry<'_>, expired_ms: u64) -> Option<OwnedEntry> {
-        let tombstone = entry.tombstone_if_expired(expired_ms)?;
+    fn tombstone_if_expired(&self, key: &[u8], entry: Entry<'_>, expired_ms: u64) -> Option<OwnedEntry> {
+        let tombstone = entry.tombstone_if_expired(expired_ms).filter(|_| !is_receipt_key(key))?;
         self.store.cached_rows.on_expired(expired_ms);
         Some(tombstone)
+    }
+
+    /// Returns true for a row under the key of a receipt that nobody needs any more, and accounts for its space. Unlike
+    /// a purge, dropping it ends no position of a watch.
+    fn drops_receipt(&self, key: &[u8], entry: Entry<'_>, expired_ms: u64) -> bool {
+        let is_dropped = is_receipt_key(key) && receipt::is_obsolete(entry, expired_ms);
+        if is_dropped {
+            self.store.admission.receipt_space.on_dropped(Row { key, entry });
+        }
+        is_dropped
     }
 
     /// Accounts for the disk space that the output needs. Returns true if the whole output may not fit beside
@@ -281,7 +292,7 @@ impl<'a> Compactor<'a> {
 
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
     fn may_purge(&self, part: Part<'_>, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
-        if !entry.is_purgeable() || entry.version >= purge_before {
+        if !entry.is_purgeable() || entry.version >= purge_before || is_receipt_key(key) {
             return false;
         }
         let state = self.store.state.borrow();

@@ -20,7 +20,7 @@ use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, PURGED};
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
-use crate::base::record::{Entry, OwnedEntry, Row, is_reserved_key};
+use crate::base::record::{Entry, OwnedEntry, Row, is_receipt_key, is_reserved_key};
 use crate::base::rows::Rows;
 use crate::base::time::Instant;
 use crate::rt::Rt;
@@ -47,7 +47,7 @@ pub(crate) struct Feed {
 impl Feed {
     /// Records a row that `store` is about to insert, if it may change what clients see.
     pub(super) fn before_insert(&mut self, store: &Store, row: Row<'_>) {
-        if row.entry.is_promise() || is_reserved_key(row.key) {
+        if row.entry.is_promise() || is_reserved_key(row.key) || is_receipt_key(row.key) {
             return;
         }
         let clock_ms = self.expiries.clock_ms;

@@ -57,6 +57,8 @@ pub(crate) const FORMAT_WITH_TRANSACTIONS: u16 = 4;
 pub(crate) const FORMAT_WITH_RUNS: u16 = 5;
 /// The format version of manifests that list levels above 5, of shards that may hold intents and transaction records.
 pub(crate) const FORMAT_WITH_RUNS_AND_TRANSACTIONS: u16 = 6;
+/// The format version of manifests with any levels, of shards that may hold receipts.
+pub(crate) const FORMAT_WITH_RECEIPTS: u16 = 7;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,8 +147,7 @@ impl Header {
             return Err(BadHeader::Damaged);
         }
         let (format, found, header) = Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
-        if !matches!((log, format), (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_RUNS_AND_TRANSACTIONS))
-        {
+        if !matches!((log, format), (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_RECEIPTS)) {
             return Err(BadHeader::UnknownFormat(format));
         }
         if !(1..=COUNTER_MAX).contains(&header.first_seq) {

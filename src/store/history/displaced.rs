@@ -9,7 +9,7 @@ use std::ops::Bound;
 use crate::base::condition::record::Record;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::record::{Entry, OwnedEntry, Row, is_reserved_key};
+use crate::base::record::{Entry, OwnedEntry, Row, is_receipt_key, is_reserved_key};
 use crate::base::version::Version;
 use crate::store::format::history::{
     HistoryKey, has_subject, put_record_subject, put_subject, put_times, without_until,
@@ -99,7 +99,7 @@ impl Keeper {
 /// Returns the attempt of a record, and its row without the keys that have no history and their values.
 pub(super) fn reduced_record(entry: Entry<'_>, windows: &Windows) -> Option<(u32, OwnedEntry)> {
     let mut record = Record::of_row(entry)?;
-    record.retain_keys(|key| windows.has_history(key));
+    record.retain_keys(|key| windows.has_history(key) && !is_receipt_key(key));
     Some((record.id.attempt, entry.metadata().0.wrap(entry.version, record.to_row().as_entry().metadata().1)))
 }
 

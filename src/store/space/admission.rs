@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::disk_space::{self, DiskSpace, SpaceNeeds};
 use super::footprint::Footprint;
+use super::receipts::ReceiptSpace;
 use super::reserve::Reserve;
 use super::throttle::Throttle;
 use crate::base::bugs;
@@ -53,6 +54,7 @@ pub(crate) struct Admission {
     shared: Rc<Shared>,
     wal: Rc<Wal>,
     pub(in crate::store) reserve: Rc<Reserve>,
+    pub(in crate::store) receipt_space: ReceiptSpace,
     /// The latest classification of the shard's free disk space.
     space_state: Cell<DiskSpace>,
     /// True if, at the last check, some shard on this disk had lately refused a write for lack of space.
@@ -90,6 +92,7 @@ impl Admission {
             wal: Rc::clone(wal),
             urgency: Cell::new(None),
             reserve,
+            receipt_space: ReceiptSpace::default(),
             space_state: Cell::default(),
             is_space_wanted: Cell::default(),
             logged_space_state: Cell::default(),
@@ -178,6 +181,8 @@ impl Admission {
             // With less free space, more compactions become worthwhile.
             self.shared.wake();
         }
+        let refuses_puts = space_state == DiskSpace::Full || self.wal.is_rejecting_puts();
+        self.receipt_space.on_space_check(free.unwrap_or(u64::MAX), &needs, refuses_puts);
         self.grow_with_data(state, is_writable);
         let queued = self.wal.queued_bytes() as u64;
         let puts = free.map_or(u64::MAX, |free| needs.put_bytes_max(free + queued));

@@ -56,7 +56,12 @@ pub(crate) struct SpaceNeeds {
 impl SpaceNeeds {
     /// Returns the space that must stay free while puts are accepted.
     pub(crate) fn bytes(&self) -> u64 {
-        self.in_memory + self.in_memory / DATA_PER_INDEX + self.compaction_pending + 2 * self.table + self.reserve
+        self.in_memory + self.in_memory / DATA_PER_INDEX + self.compaction_pending + self.kept_bytes()
+    }
+
+    /// Returns the part of that which is kept for deletions, and for the compactions that follow them.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        2 * self.table + self.reserve
     }
 
     /// Returns the space that must be free before a full shard accepts puts again. It is one table's size more than

@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(crate) mod disk_space;
 pub(super) mod footprint;
+mod receipts;
 pub(super) mod reserve;
 mod resize;
 pub(super) mod throttle;

@@ -12,13 +12,13 @@
 //! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
 //!           | 4 PEEK | 5 STEP step, transaction id
 //!           | 6 MEASURE | 7 EXPIRE version
-//! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE
+//! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE | 6 RAISE
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
 //!
 //! Every command has the fields of a conditional write. A read or a peek has the condition NEVER, and the others that
 //! are not writes have ANY. The entry is a tombstone if the command has none, but an empty text for a lock that adds
-//! data. `needed` is 0 for a majority.
+//! data. That of a raise has its version. `needed` is 0 for a majority.
 
 use std::num::NonZeroU64;
 
@@ -269,6 +269,7 @@ fn encode_step<'a>(step: &TransactionStep<Entry<'a>>) -> (u8, Entry<'a>) {
         TransactionStep::Commit(record) => (3, record),
         TransactionStep::Abort => (4, NO_ENTRY),
         TransactionStep::Release => (5, NO_ENTRY),
+        TransactionStep::Raise(version) => (6, Entry { version, ..NO_ENTRY }),
     }
 }
 
@@ -280,6 +281,7 @@ fn decode_step(number: u8, entry: Entry<'_>) -> Result<TransactionStep<Entry<'_>
         3 => TransactionStep::Commit(entry),
         4 => TransactionStep::Abort,
         5 => TransactionStep::Release,
+        6 => TransactionStep::Raise(entry.version),
         _ => return Err(Malformed),
     })
 }
@@ -347,7 +349,7 @@ mod tests {
 
     #[test]
     fn reads_and_the_steps_of_transactions_have_fixed_bytes() {
-        use TransactionStep::{Abort, Apply, Commit, Lock, Release, Unlock};
+        use TransactionStep::{Abort, Apply, Commit, Lock, Raise, Release, Unlock};
         let check = |command, kind, before_needed: &[u8], state| {
             for (needed, needed_bytes) in [(Needed::Majority, [0, 0]), (Needed::AtLeast(3), [3, 0])] {
                 let mut body = [before_needed, &needed_bytes].concat();
@@ -376,6 +378,7 @@ mod tests {
             (Commit(row), 3, row.state),
             (Abort, 4, State::Deleted),
             (Release, 5, State::Deleted),
+            (Raise(Version::ZERO), 6, State::Deleted),
         ] {
             check(Command::Step(step, id), 0x2c, &[&[0, 5, number], &id_bytes[..], &[0]].concat(), state);
         }

@@ -163,6 +163,8 @@ pub(crate) enum RefusalReason {
     Contended = 8,
     /// The request was planned in an epoch that the responder has fenced; nothing was done.
     Outdated = 9,
+    /// The disk accepts deletions, but has no room for another receipt; nothing was done.
+    FullOfReceipts = 10,
 }
 
 impl RefusalReason {
@@ -177,6 +179,7 @@ impl RefusalReason {
             7 => RefusalReason::Partial,
             8 => RefusalReason::Contended,
             9 => RefusalReason::Outdated,
+            10 => RefusalReason::FullOfReceipts,
             _ => RefusalReason::Unknown,
         }
     }

@@ -52,7 +52,7 @@ fn the_client_pages_retries_and_resumes_a_watch() {
 
 #[test]
 #[ignore = "long run"]
-fn a_receipt_makes_an_update_apply_once() {
+fn an_update_and_a_payment_apply_once() {
     run_scenario("updates", &[SHORT_TIMEOUT]);
 }
 

@@ -22,10 +22,10 @@ from itertools import chain, count, pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import TestCase, mock
-from uuid import uuid4
 
 DOCS = Path(__file__).parents[3] / "docs"
 sys.path.insert(0, str(DOCS / "examples"))
+import kvstore
 from kvstore import Client, ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
 from mirror import mirror as mirror_into
 
@@ -79,16 +79,19 @@ def load_recipes(edits):
 
 
 class LosesAnswers(Client):
-    """Loses the answer to its first transaction and to every fourth after it, which kills do only rarely."""
+    """Loses the first answer to each write that it may repeat, which kills do only rarely."""
 
-    applied = 0
+    def __init__(self, nodes, **options):
+        super().__init__(nodes, **options)
+        self._headers["Loses-Answers"] = "yes"
 
-    def transaction(self, *items):
-        results = super().transaction(*items)
-        self.applied += 1
-        if self.applied % 4 == 1:
+
+class LossyExchange(kvstore._Exchange):
+    def _check_status(self):
+        request = self._request
+        if "Loses-Answers" in request.headers and request.repeats and not request.repeats.is_in_doubt:
             raise UnknownOutcome("the answer was lost")
-        return results
+        return super()._check_status()
 
 
 class Overtaken(Client):
@@ -156,37 +159,47 @@ def needs_safeguard(case, edits):
 
 
 def updates():
-    def append(recipes, client, key, number):
-        recipes.update_once(client, key, number, lambda document: {"log": [*document.get("log", []), number]})
+    def append(recipes, client, key, number, rivals=()):
+        def change(document):
+            for rival in rivals:
+                append(recipes, kv, key, rival)
+            return {"log": [*document.get("log", []), number]}
+
+        recipes.update(client, key, change)
 
     def check(key, numbers):
         log = json.loads(kv.get(key).value)["log"]
         require(sorted(log) == numbers, log)
 
-    def lost_answer(recipes):
-        number = next(unique)
-        append(recipes, LosesAnswers(NODES), f"document{number}", number)
-        check(f"document{number}", [number])
+    def race(recipes):
+        key = f"document{next(unique)}"
+        append(recipes, kv, key, 1, rivals=iter([2]))
+        check(key, [1, 2])
+
+    def resumed(recipes):
+        payment = next(unique)
+        for _ in range(2):
+            recipes.credit(LosesAnswers(NODES), payment, payment, 5)
+        require(kv.get(f"accounts/{payment}").value == b"5", "a payment was credited twice")
 
     check("document", sorted(amid_faults(lambda client, number: append(recipes, client, "document", number))))
-    needs_safeguard(lost_answer, {'{"key": receipt, "value": key, "if": "absent", "ttl": "7d"},': ""})
+    needs_safeguard(race, {"json.dumps(document), unchanged(row)": 'json.dumps(document), "any"'})
+    needs_safeguard(resumed, {'"if": "absent", "ttl": "30d"': '"ttl": "30d"'})
 
 
 def sales():
     def placed(prefix):
-        return {row.key.removeprefix("purchases/") for row in kv.scan(f"purchases/{prefix}") if row.value == b"placed"}
+        return {row.key.removeprefix("purchases/") for row in kv.scan(f"purchases/{prefix}")}
 
     def late_attempt(recipes):
         order = f"late{next(unique)}"
         assert not recipes.buy(kv, order, order)
         settled(kv.put, f"stock/{order}", "1")
-        with suppress(ConditionFailed):
-            settled(kv.transaction, *recipes.purchase(order, order))
-        require(not placed(order), "a refused order was placed")
+        require(not recipes.buy(kv, order, order) and not placed(order), "a refused order was placed")
 
     settled(kv.batch, {"stock/book": "50", "stock/last": "1", "stock/rush": "40"})
     assert recipes.buy(LosesAnswers(NODES), "last", "last") and placed("last")
-    needs_safeguard(late_attempt, {"return settle(kv, order_id)": "return False"})
+    needs_safeguard(late_attempt, {"idempotency_key=order_id,": ""})
 
     orders = amid_faults(lambda client, number: recipes.buy(client, "book", f"book{number}"))
     assert placed("book") == {f"book{number}" for number, is_placed in orders.items() if is_placed}
@@ -198,29 +211,6 @@ def sales():
     sold = placed("rush")
     assert results == [order_id in sold for order_id in order_ids]
     assert len(sold) == 40 and kv.get("stock/rush").value == b"0"
-
-
-def unknown_outcomes_stay_unknown():
-    """Each recipe loses the answer to its first write, and then finds the cluster unavailable."""
-    job = recipes.Job("name", "text", 1, "fence")
-    for recipe, *arguments in [
-        (recipes.log_in, "data"),
-        (recipes.log_out, "id"),
-        (recipes.seconds_to_wait, "user"),
-        (recipes.store_events, "door", [{"id": "a", "time": 1}]),
-        (recipes.update_once, "key", "id", dict),
-        (recipes.buy, "book", "id"),
-        (recipes.settle, "id"),
-        (recipes.book, "room", "id", 0, 1),
-        (recipes.place_order, "id", {}),
-        (recipes.add_job, "id", "text"),
-        (recipes.finish, job),
-    ]:
-        for failures in [[UnknownOutcome(""), Unavailable("")], [Unavailable("")]]:
-            write = mock.Mock(side_effect=failures)
-            writes = dict.fromkeys(["put", "delete", "incr", "batch", "transaction"], write)
-            with raises(type(failures[0])):
-                recipe(SimpleNamespace(get=lambda _: None, scan=lambda _: [], **writes), *arguments)
 
 
 class ScansAtStaleNode(Client):
@@ -243,12 +233,6 @@ class ScansAtStaleNode(Client):
 
     def get(self, key):
         return kv.get(key)
-
-    def transaction(self, *items):
-        # A failed attempt would be followed by a second scan, and so hide what the first one has missed.
-        while True:
-            with suppress(UnknownOutcome):
-                return super().transaction(*items)
 
 
 def bookings():
@@ -319,7 +303,7 @@ def events():
         recipes.store_events(kv, source, [{"id": "a", "time": now - 2 * recipes.RETENTION_MS}])
         require(not recipes.newest_events(kv, source), "an event has outlived its retention")
 
-    steps = amid_faults(lambda client, number: recipes.store_events(client, "door", batch(number)))
+    steps = amid_faults(lambda client, number: settled(recipes.store_events, client, "door", batch(number)))
     recipes.store_events(kv, "door", batch(max(steps)))
     stored = [event for number in sorted(steps) for event in batch(number)]
     assert [json.loads(row.value) for row in kv.scan("events/door/")] == stored
@@ -376,7 +360,7 @@ def queue():
     def run_some(recipes, client):
         """Returns the numbers of the jobs whose results it has stored."""
         waiting = names(client)
-        jobs = [recipes.claim(client, name, uuid4().hex) for name in random.sample(waiting, min(2, len(waiting)))]
+        jobs = [recipes.claim(client, name) for name in random.sample(waiting, min(2, len(waiting)))]
         return [int(job.text) for job in jobs if job and finish(recipes, client, job)]
 
     def step(client, number):
@@ -398,22 +382,21 @@ def queue():
     def stalled_worker(recipes):
         number = next(unique)
         recipes.add_job(LosesAnswers(NODES), number, str(number))
-        while not (job := recipes.claim(kv, names(kv)[0], uuid4().hex)):
+        while not (job := recipes.claim(kv, names(kv)[0])):
             time.sleep(0.01)
         drain(recipes)
         require(not finish(recipes, kv, job), "both workers have stored results")
         check([number])
 
     recipes.add_job(kv, "lost", "lost")
-    job = recipes.claim(LosesAnswers(NODES), names(kv)[0], "the claim")
-    assert (job.text, job.attempt) == ("lost", 1) and not recipes.claim(kv, job.name, "another claim")
+    job = recipes.claim(LosesAnswers(NODES), names(kv)[0])
+    assert (job.text, job.attempt) == ("lost", 1) and not recipes.claim(kv, job.name)
     assert finish(recipes, kv, job)
 
     steps = amid_faults(step)
     assert sorted(chain(drain(recipes), *steps.values())) == sorted(steps)
     check(steps)
     needs_safeguard(stalled_worker, {', "if": f"present,{job.fence}"': ""})
-    needs_safeguard(stalled_worker, {'"value": "", "if": "absent", "ttl": "7d"': '"value": ""'})
 
 
 def workers():
@@ -515,7 +498,6 @@ def answering(*answers):
 
 
 def client():
-    unknown_outcomes_stay_unknown()
     refusals = [(429, '{"error":"rate_limited"}'), (503, '{"error":"unavailable","outcome":"not_applied"}')]
     with answering(*refusals, (200, "")) as refused, mock.patch("time.sleep") as sleep:
         refused.delete("a")
@@ -598,6 +580,7 @@ def mirror():
 
 
 signal.alarm(TIME_LIMIT_SECONDS)
+kvstore._Exchange = LossyExchange
 kv = Client(NODES, retry_for=120)
 recipes = load_recipes({})
 globals()[sys.argv[1]]()

@@ -90,9 +90,9 @@ class DrivenClient:
     def incr(self, key, by=1, **options):
         return self.call("incr", key, by={"$integer": str(by)}, **options)
 
-    def transaction(self, *items):
+    def transaction(self, *items, **options):
         renamed = [{"condition" if name == "if" else name: value for name, value in item.items()} for item in items]
-        return with_values(self.call("transaction", renamed))
+        return with_values(self.call("transaction", renamed, **options))
 
     def scan(self, prefix, **options):
         return self.iterate(self.call("scan", prefix, **options))

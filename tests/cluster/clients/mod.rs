@@ -98,6 +98,12 @@ fn the_python_and_node_clients_avoid_a_silent_node() {
 }
 
 #[test]
+#[ignore = "long run"]
+fn all_clients_repeat_writes_that_take_effect_once() {
+    run_scenarios("repeats", &["python", "node", "rust", "go"], &[]);
+}
+
+#[test]
 fn the_python_and_node_clients_are_not_misled_by_gateways() {
     run_scenarios("gateways", &["python", "node"], &[]);
 }

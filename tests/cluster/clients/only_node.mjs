@@ -191,9 +191,11 @@ async function learnDeadline(t, deadlineMs) {
   t.mock.method(performance, "now", () => clock.now);
   const released = Promise.withResolvers();
   const received = [];
-  const server = await stub(t, async (response, { headers }) => {
-    received.push(headers["idempotency-key"]);
-    await released.promise;
+  const server = await stub(t, async (response, { headers, url }) => {
+    if (url !== "/ready") {
+      received.push(headers["idempotency-key"]);
+      await released.promise;
+    }
     response.end();
   });
   const client = new Client([server.name], { timeoutMs: 6_000_000 });

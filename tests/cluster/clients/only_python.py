@@ -169,7 +169,7 @@ class PythonClient(unittest.TestCase):
                 self.assertEqual(server.requests, [])
                 clock.sleep.side_effect = lambda _: None
                 kv.delete("a", "present")
-            self.assertEqual(server.requests, ["/delete"])
+            self.assertEqual(server.calls, ["/delete"])
 
     def test_a_client_can_be_passed_to_a_pool_of_processes(self):
         self.kv.transaction({"key": "own/pool", "value": "passed"})

@@ -1,6 +1,6 @@
 """Servers on loopback that stand in for a node, or for the network before one."""
 
-import select
+import selectors
 import socket
 import ssl
 import struct
@@ -37,6 +37,8 @@ class StubHandler(BaseHTTPRequestHandler):
         path = self.path.partition("?")[0]
         server.requests.append(path)
         server.last_target = self.path
+        if path != "/ready":
+            server.keys.append((self.headers["Idempotency-Key"], self.headers["X-KV-Until"]))
         server.clients.append(self.client_address)
         text = self.path.encode() + self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if server.freezes_at(text):
@@ -79,7 +81,8 @@ def stub(*answers, tls=None):
     """Runs a server that gives these answers, each a status, a body and any headers, and then its `usual_answer`.
 
     An answer may be a function of the request's target. For None, it closes the connection. A probe always gets the
-    usual answer. The client of each connection that has ended is added to `ended`.
+    usual answer. The client of each connection that has ended is added to `ended`. `keys` has the Idempotency-Key and
+    the X-KV-Until of each request but the probes.
 
     A request with the word "held" is added to `held`, and waits for the event `release`. So do all requests while the
     server `is_frozen`, which it becomes at the first for whose target and body `freezes_at` is true.
@@ -95,6 +98,7 @@ def stub(*answers, tls=None):
     server.before_body = lambda _server: None
     server.requests = []
     server.clients = []
+    server.keys = []
     server.held = SimpleQueue()
     server.ended = SimpleQueue()
     server.release = threading.Event()
@@ -168,13 +172,17 @@ class RelayHandler(BaseRequestHandler):
         relay.connections.append(self.client_address)
         if relay.barrier:
             relay.barrier.wait()
-        with socket.create_connection(relay.node) as node, suppress(OSError):
+        with socket.create_connection(relay.node) as node, selectors.PollSelector() as selector, suppress(OSError):
+            for end in [self.request, node]:
+                selector.register(end, selectors.EVENT_READ)
             while True:
-                source = select.select([self.request, node], [], [])[0][0]
+                source = selector.select()[0][0].fileobj
                 data = source.recv(65536)
                 if not data or boot != relay.boots:
                     break
-                if source is node and relay.answers_to_lose > 0:
+                if source is self.request:
+                    is_probe = data.startswith(b"GET /ready")
+                elif not is_probe and relay.answers_to_lose > 0:
                     relay.answers_to_lose -= 1
                     break
                 (node if source is self.request else self.request).sendall(data)
@@ -185,7 +193,7 @@ class RelayHandler(BaseRequestHandler):
 class Relay(ThreadingTCPServer):
     """Forwards to a node. Once `boots` has risen, an older connection is reset when it is used, as by a reboot.
 
-    The next `answers_to_lose` answers are replaced by a reset.
+    The next `answers_to_lose` answers, except those to probes, are replaced by a reset.
     """
 
     request_queue_size = 64

@@ -16,6 +16,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from email.utils import formatdate
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -50,6 +51,16 @@ OVERLOADED = (503, '{"error":"overloaded","outcome":"not_applied"}', FROM_NODE, 
 NO_ITEMS = (200, '{"items":[]}', ("X-KV-Version", "1"))
 # This serves as the answer to any call but an increment, and as a page of a scan.
 ANY_ANSWER = (200, '{"items":[],"next":"a","end":true}\n', ("X-KV-Version", "1"))
+NO_RECEIPTS = [(400, f'{{"error":"{code}"}}') for code in ["no_receipts", "unknown_header", "bad_condition"]]
+TOO_LATE = (410, '{"error":"too_late","outcome":"unknown"}')
+# The writes that a client repeats, each with its answer.
+REPEATED_WRITES = [
+    (lambda kv, key: kv.incr(key), (200, "1")),
+    (lambda kv, key: kv.transaction({"key": key, "by": 1}), NO_ITEMS),
+    (lambda kv, key: kv.put(key, "", condition="absent"), NO_ITEMS),
+    (lambda kv, key: kv.delete(key, condition="any"), NO_ITEMS),
+    (lambda kv, key: kv.expire(key, "1h"), NO_ITEMS),
+]
 # A call that has been held for this long is overdue, even if the client's timers are late.
 SURELY_OVERDUE_SECONDS = 4 * kvstore.OVERDUE_SECONDS
 raises = TestCase().assertRaises
@@ -236,13 +247,13 @@ def a_failed_transaction_has_its_items(Client, key):
     assert failure.exception.items == []
 
 
-def a_transaction_is_repeated_if_it_only_reads(Client, key):
+def without_receipts_a_transaction_is_repeated_if_it_only_reads(Client, key):
     reads = [{"key": "a"}, {"key": "b", "if": "present"}]
     with stub(None, (502, "<html>"), (503, '{"error":"unknown","outcome":"unknown"}'), NO_ITEMS) as server:
-        assert Client([server.name]).transaction(*reads) == []
+        assert Client([server.name]).with_options(receipts=False).transaction(*reads) == []
     for action in [{"value": ""}, {"value": b""}, {"delete": True}, {"by": 0}]:
         with stub(None, NO_ITEMS) as server, raises(UnknownOutcome):
-            Client([server.name]).transaction(*reads, {"key": key, **action})
+            Client([server.name]).with_options(receipts=False).transaction(*reads, {"key": key, **action})
 
 
 def a_popular_key_does_not_hold_up_other_calls(Client, key):
@@ -311,7 +322,7 @@ def refused_writes_end_as_unavailable_within_a_budget(Client, key):
             with raises(Unavailable) as failure:
                 write()
             assert failure.exception.code == "overloaded"
-        assert len(server.requests) == 3 and len(set(server.clients)) == 1
+        assert len(server.calls) == 3 and len(set(server.clients)) == 1
 
         # Without Retry-After and without a budget, each call would be retried about five times.
         server.usual_answer, server.requests = OVERLOADED[:-1], []
@@ -477,7 +488,7 @@ def only_refused_writes_are_repeated(Client, key):
 def a_write_is_not_sent_again_when_a_reused_connection_breaks(Client, key):
     for write in [lambda kv, **options: kv.put(key, "", **options), lambda kv, **options: kv.delete(key, **options)]:
         with stub(NO_ITEMS, None, NO_ITEMS) as server:
-            kv = Client([server.name])
+            kv = Client([server.name]).with_options(receipts=False)
             write(kv)
             with raises(UnknownOutcome):
                 write(kv, condition="absent", idempotency_key="once")
@@ -666,7 +677,7 @@ def writes_that_are_stuck_at_a_frozen_node_hold_up_no_others(Client, key):
         (lambda kv: kv.put("k", ""), CONCURRENT_REQUESTS),
     ]:
         with ThreadPoolExecutor(limit) as pool, stubs(3, ANY_ANSWER) as servers:
-            kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
+            kv = Client(names(servers), timeout=FOR_EVER, retry_for=0).with_options(receipts=False)
             kv.delete(key)
             (frozen,) = [server for server in servers if server.calls]
             frozen.is_frozen = True
@@ -769,7 +780,7 @@ def hedges_have_a_budget(Client, key):
         assert 0 < hedges <= 1.1 * kvstore.HEDGE_BURST + earned, hedges
 
 
-def a_write_is_not_repeated_after_the_error_of_a_gateway(Client, key):
+def a_write_without_a_receipt_is_not_repeated_after_the_error_of_a_gateway(Client, key):
     errors = [
         (504, '{"error":"Gateway Timeout"}'),
         (504, '{"error":{"code":504,"message":"upstream timed out"}}'),
@@ -782,7 +793,7 @@ def a_write_is_not_repeated_after_the_error_of_a_gateway(Client, key):
     for error in errors:
         for write in [lambda kv: kv.incr(key), lambda kv: kv.transaction({"key": key, "by": 1})]:
             with stub(error) as server, raises(UnknownOutcome):
-                write(Client([server.name]))
+                write(Client([server.name]).with_options(receipts=False))
             assert len(server.requests) == 1, error
     with stub(*errors[:-1], (404, '{"error":"not_found"}')) as server:
         assert Client([server.name]).get(key) is None
@@ -867,6 +878,161 @@ def a_watch_resumes_at_its_token(Client, key):
         assert "after=a" in server.last_target and "heartbeat=1s" in server.last_target
 
 
+def all_attempts_of_a_write_have_one_key_and_one_time_limit(Client, key):
+    failures = [None, (504, "<html>"), (503, '{"error":"unknown","outcome":"unknown"}'), RATE_LIMITED]
+    with stub() as server:
+        kv = Client([server.name])
+        for write, answer in [*REPEATED_WRITES, (partial(delete_with_own_key, own_key="mine"), NO_ITEMS)]:
+            server.answers, before = [*failures, answer], set(server.keys)
+            write(kv, key)
+            ((random_key, until),) = set(server.keys) - before
+            assert until and random_key not in dict(before) and not server.answers
+        assert server.keys[-1][0] == "mine"
+
+
+def delete_with_own_key(kv, key, own_key):
+    kv.delete(key, idempotency_key=own_key)
+
+
+def a_plain_write_has_no_key_and_neither_has_any_without_receipts(Client, key):
+    with stub() as server:
+        server.usual_answer = None
+        kv = Client([server.name], retry_for=FOR_EVER)
+        without_receipts = kv.with_options(receipts=False)
+        for write in [
+            partial(kv.put, key, ""),
+            partial(kv.delete, key),
+            partial(kv.batch, {key: ""}),
+            *[partial(write, without_receipts, key) for write, _ in REPEATED_WRITES],
+            partial(delete_with_own_key, without_receipts, key, "mine"),
+        ]:
+            with raises(UnknownOutcome):
+                write()
+        assert server.keys == [(None, None)] * 8 + [("mine", None)] and "/ready" not in server.requests
+
+
+def the_time_limit_follows_the_clock_of_the_nodes(Client, key):
+    def dated(answer, seconds):
+        return (*answer, ("Date", formatdate(seconds, usegmt=True)))
+
+    def assert_limits(*expected):
+        for (_, until), seconds in zip(server.keys, expected, strict=True):
+            assert 0 <= int(until) / 1000 - seconds < TIME_LIMIT_SECONDS, (until, seconds)
+        server.keys.clear()
+
+    past, future = 10**9, 4 * 10**9
+    with stub() as server:
+        server.usual_answer = dated(NO_ITEMS, past)
+        kv = Client([server.name], timeout=1000, retry_for=3000)
+        kv.delete(key, condition="any")
+        delete_with_own_key(kv, key, "mine")
+        assert_limits(past + 4000, past + 24 * 3600 - 60)
+        # The client's machine was suspended. While no attempt is in doubt, the write gets a new limit.
+        server.answers = [dated(TOO_LATE, future)]
+        kv.delete(key, condition="any")
+        assert_limits(past + 4000, future + 4000)
+        # The receipt of the first attempt may have expired, so a later limit could apply the write twice.
+        server.answers = [dated((504, "<html>"), future), dated(TOO_LATE, future)]
+        kv.delete(key, condition="any")
+        assert_limits(*[past + 4000] * 3)
+
+
+def only_an_answer_from_the_receipt_settles_an_attempt_in_doubt(Client, key):
+    for kind, status, code in [
+        (ConditionFailed, 412, "unmatched"),
+        (ConditionFailed, 412, "out_of_bounds"),
+        (Error, 409, "not_an_integer"),
+        (Error, 409, "overflow"),
+        (UnknownOutcome, 507, "disk_full"),
+        (UnknownOutcome, 401, "wrong_token"),
+        (UnknownOutcome, 400, "no_receipts"),
+        (UnknownOutcome, 400, "unknown_header"),
+    ]:
+        with stub(None, (status, f'{{"error":"{code}","outcome":"not_applied"}}')) as server, raises(kind) as failure:
+            Client([server.name]).incr(key)
+        assert (type(failure.exception), failure.exception.code, len(server.calls)) == (kind, code, 2)
+    with stub(None, (404, '{"error":"not_found"}')) as server:
+        assert Client([server.name]).expire(key, "1h") is None
+    for refusal in [RATE_LIMITED, TOO_LATE]:
+        for kind, first in [(UnknownOutcome, None), (Unavailable, refusal)]:
+            with stub(first, *[refusal] * RUSH) as server, raises(kind):
+                Client([server.name], retry_for=0.1).incr(key)
+
+
+def a_write_is_not_repeated_where_the_nodes_keep_no_receipts(Client, key):
+    for refusal in NO_RECEIPTS:
+        for write, answer in REPEATED_WRITES:
+            with stub(refusal, answer, refusal, None) as server:
+                kv = Client([server.name], retry_for=FOR_EVER)
+                write(kv, key)
+                with raises(UnknownOutcome):
+                    write(kv, key)
+                assert len(server.keys) == 4 and server.keys[1::2] == [(None, None)] * 2
+        with stub(refusal, None) as server, raises(UnknownOutcome):
+            delete_with_own_key(Client([server.name], retry_for=FOR_EVER), key, "mine")
+        assert server.keys[1:] == [("mine", None)]
+
+
+def a_write_at_a_frozen_node_is_answered_by_another(Client, key):
+    for write, answer in REPEATED_WRITES:
+        with stubs(3, answer) as servers:
+            write(Client(names(servers), timeout=FOR_EVER, retry_for=0), "freeze")
+            keys = [sent for server in servers for sent in server.keys]
+            assert frozen_one(servers).keys and len(keys) > 1 and len(set(keys)) == 1 and all(keys[0])
+    # The attempt at the frozen node may still be applied.
+    with stubs(3, NO_RECEIPTS[0]) as servers, raises(UnknownOutcome):
+        for server in servers:
+            server.usual_answer = lambda target: NO_ITEMS if target.startswith("/ready") else NO_RECEIPTS[0]
+        Client(names(servers), timeout=FOR_EVER, retry_for=0).incr("freeze")
+    assert all(until for server in servers for _, until in server.keys)
+
+
+def a_write_stays_at_a_node_that_is_only_slow(Client, key):
+    def is_sent_once():
+        with ThreadPoolExecutor(1) as pool, stubs(2, ANY_ANSWER) as servers:
+            write = pool.submit(Client(names(servers), timeout=FOR_EVER).put, "held", "", condition="absent")
+            servers[0].held.get()
+            time.sleep(SURELY_OVERDUE_SECONDS)
+            servers[0].release.set()
+            write.result()
+            return sum(len(server.calls) for server in servers) == 1
+
+    # On a busy machine, the answer to a probe may be late.
+    assert any(is_sent_once() for _ in range(10))
+
+
+def a_value_that_a_receipt_lacks_is_not_taken_for_absent(Client, key):
+    with stub((200, '{"items":[{"key":"a","version":"1","bytes":2000000}]}')) as server, raises(UnknownOutcome):
+        Client([server.name]).transaction({"key": "a"}, {"key": key, "by": 1})
+
+
+def a_write_whose_answer_is_lost_takes_effect_once(Client, key):
+    with running(Relay(NODES[0])) as relay:
+
+        def losing_answers():
+            relay.answers_to_lose = 2
+            return Client([relay.name], TOKEN)
+
+        assert losing_answers().incr(key, 5) == 5 and relay.answers_to_lose == 0
+        assert losing_answers().transaction({"key": key, "by": 2})[0]["value"] == "7"
+        with raises(ConditionFailed):
+            losing_answers().incr(key, maximum=7)
+        kv = Client(NODES, TOKEN)
+        assert losing_answers().put(key, "8", condition=unchanged(kv.get(key))) == kv.get(key).version
+        assert losing_answers().expire(key, "1h") == kv.get(key).version
+        losing_answers().delete(key, condition="present")
+
+
+def a_callers_own_key_outlasts_its_client(Client, key):
+    for _ in range(2):
+        kv = Client(NODES, TOKEN)
+        assert kv.incr(key, idempotency_key="first") == 1
+        assert kv.transaction({"key": key, "by": 1}, idempotency_key="second")[0]["value"] == "2"
+    with raises(Error) as failure:
+        kv.incr(key, 2, idempotency_key="first")
+    assert failure.exception.code == "idempotency_key_reused" and kv.get(key).value == b"2"
+
+
 def run(scenarios):
     numbers = count(10)
     for scenario in scenarios:
@@ -893,9 +1059,26 @@ def silence():
     run(scenarios)
 
 
+def repeats():
+    """Writes are repeated under an idempotency key."""
+    scenarios = [
+        all_attempts_of_a_write_have_one_key_and_one_time_limit,
+        a_plain_write_has_no_key_and_neither_has_any_without_receipts,
+        the_time_limit_follows_the_clock_of_the_nodes,
+        only_an_answer_from_the_receipt_settles_an_attempt_in_doubt,
+        a_write_is_not_repeated_where_the_nodes_keep_no_receipts,
+        a_write_at_a_frozen_node_is_answered_by_another,
+        a_write_stays_at_a_node_that_is_only_slow,
+        a_value_that_a_receipt_lacks_is_not_taken_for_absent,
+        a_write_whose_answer_is_lost_takes_effect_once,
+        a_callers_own_key_outlasts_its_client,
+    ]
+    run(scenarios)
+
+
 def gateways():
     """Stubs stand in for proxies."""
-    run([a_write_is_not_repeated_after_the_error_of_a_gateway, an_interim_response_is_not_the_answer])
+    run([a_write_without_a_receipt_is_not_repeated_after_the_error_of_a_gateway, an_interim_response_is_not_the_answer])
 
 
 def calls():
@@ -908,7 +1091,7 @@ def calls():
         events_expire_together_and_the_newest_come_first,
         conditions_counters_and_expiries_work,
         a_failed_transaction_has_its_items,
-        a_transaction_is_repeated_if_it_only_reads,
+        without_receipts_a_transaction_is_repeated_if_it_only_reads,
         a_popular_key_does_not_hold_up_other_calls,
         a_transaction_that_waits_for_one_key_does_not_hold_up_its_others,
         transactions_with_keys_in_any_order_do_not_deadlock,
@@ -941,29 +1124,21 @@ def calls():
 
 
 def count_and_read(kv, key):
-    """Increments a counter until some increments are confirmed, and returns the number of each outcome."""
-    outcomes = Counter()
-    while outcomes["confirmed"] < WRITES_PER_PHASE:
-        try:
-            number = kv.incr(key)
-        except UnknownOutcome:
-            outcomes["unknown"] += 1
-        else:
-            outcomes["confirmed"] += 1
-            assert int(kv.get(key).value) >= number
-    return outcomes
+    for _ in range(WRITES_PER_PHASE):
+        assert kv.incr(key) == int(kv.get(key).value)
 
 
 def faults():
-    """Each node is restarted, frozen and killed under increments. None is lost or counts twice, and watches go on."""
+    """Each node is restarted, frozen and killed under increments. None fails or counts twice, and watches go on."""
     urls = [f"https://{node}" for node in NODES]
     clients = {name: Client(urls, TOKEN, ca=CA_FILE, timeout=2, retry_for=120) for name, Client in CLIENTS.items()}
     watches = {language: kv.watch(f"{language}/phase") for language, kv in clients.items()}
     writers = [(kv, f"{language}/{number}") for language, kv in clients.items() for number in range(WRITERS)]
-    outcomes = {key: Counter() for _, key in writers}
+    increments = Counter()
 
     def write(writer):
-        outcomes[writer[1]] += count_and_read(*writer)
+        count_and_read(*writer)
+        increments[writer[1]] += WRITES_PER_PHASE
 
     def write_and_watch(language, phase):
         settled(clients[language].put, phase, "")
@@ -979,10 +1154,7 @@ def faults():
                 list(pool.map(write_and_watch, clients, [f"{language}/phase/{fault}/{node}" for language in clients]))
                 control(cure, node)
     for kv, key in writers:
-        confirmed, unknown = outcomes[key]["confirmed"], outcomes[key]["unknown"]
-        assert confirmed <= int(kv.get(key).value) <= confirmed + unknown, (key, outcomes[key])
-        # A client that stayed with a failed node would have many more.
-        assert unknown < confirmed, (key, outcomes[key])
+        assert int(kv.get(key).value) == increments[key], key
 
 
 def put_until_not_sent(kv, prefix, has_written):
@@ -1020,4 +1192,4 @@ signal.alarm(TIME_LIMIT_SECONDS)
 kvstore.time = SimpleNamespace(monotonic=skipping_clock, time=time.time, sleep=time.sleep)
 LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
 CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
-{"calls": calls, "silence": silence, "gateways": gateways, "faults": faults, "kill": kill}[sys.argv[1]]()
+{group.__name__: group for group in [calls, silence, repeats, gateways, faults, kill]}[sys.argv[1]]()

@@ -91,7 +91,7 @@ fn a_revert_says_if_it_has_read_only_a_majority() {
 }
 
 #[test]
-fn a_write_in_doubt_is_sent_again_only_if_it_names_a_version() {
+fn a_write_in_doubt_is_sent_again() {
     static PUTS: AtomicUsize = AtomicUsize::new(0);
     /// Leaves the outcome of the first put unknown, and accepts the others.
     fn answer_put(target: &str) -> Option<String> {
@@ -100,13 +100,15 @@ fn a_write_in_doubt_is_sent_again_only_if_it_names_a_version() {
             _ => response(200, "Connection: close", ""),
         })
     }
-    revert(&format!("-to {TO}"), answer_put).exits(4).says(r#"may have been reverted or not: "k""#);
-    assert_eq!(PUTS.swap(0, Ordering::Relaxed), 1);
-
-    let with_tombstone = |target: &str| {
-        let tombstone = response(404, &format!("X-KV-Version: {DELETED}"), r#"{"error":"not_found"}"#);
-        if target.starts_with("/get") { Some(tombstone) } else { answer_put(target) }
-    };
-    revert(&format!("-to {TO}"), with_tombstone).exits(0);
+    revert(&format!("-to {TO}"), answer_put).exits(0);
     assert_eq!(PUTS.load(Ordering::Relaxed), 2);
+}
+
+#[test]
+fn a_write_that_stays_in_doubt_is_named() {
+    let ended = revert(&format!("-timeout 1s -to {TO}"), |target| {
+        let unknown = r#"{"error":"unknown","outcome":"unknown"}"#;
+        target.starts_with("/kv/").then(|| response(503, "Connection: close", unknown))
+    });
+    ended.exits(4).says(r#"may have been reverted or not: "k""#);
 }

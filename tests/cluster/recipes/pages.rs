@@ -49,9 +49,10 @@ pub(super) const PAGES: &[Page] = &[
         recipe("/delete?key=", Procedure).prints(&["Deleted"]),
         recipe("/delete?prefix=", Procedure).prints(&["\"more\":false"]),
         recipe("sample.bin", Procedure).prints(&["OK", "Deleted"]),
-        recipe("/incr?", Procedure),
+        recipe("/incr?key=visits", Procedure),
         recipe("/expire?", Procedure),
         recipe("/put?w=2", Procedure).prints(&["OK", "Alice Smith"]),
+        recipe("Idempotency-Key", Procedure).prints(&["55"]),
     ]),
     page("docs/clients.md", 1, &[
         Recipe { needs: "openapi-python-client", ..recipe("openapi-python-client generate", Procedure) },
@@ -130,7 +131,6 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/conditions.md", 1, &[
         Recipe { undo: "kvstore del seats/12A", ..recipe("seats/12A", Procedure).prints(&["OK"]) },
-        recipe("Idempotency-Key", Procedure).prints(&["OK"]),
         recipe("session?ttl=30m", Procedure).prints(&["OK", "OK", "X-KV-TTL: 1"]),
         recipe("add_one() {", Procedure),
         recipe("lock?if=absent", Procedure).prints(&["Deleted"]).repaired_by("kvstore del lock"),

@@ -78,9 +78,10 @@ class Client:
         return answer.status, answer.getheader("X-KV-Version"), answer.read()
 
     def write(self, key, value, query=""):
-        """Puts a value, or deletes the key."""
+        """Puts a value, or deletes the key. A write with options has an `Idempotency-Key`."""
         method = "DELETE" if value is DELETED else "PUT"
-        status, _, text = self.ask(method, path(key) + query, value, {"Idempotency-Key": "one"})
+        fields = {"Idempotency-Key": os.urandom(8).hex()} if query else {}
+        status, _, text = self.ask(method, path(key) + query, value, fields)
         assert status in (200, 201, 204), (key, status, text)
 
     def batch(self, items, route="/batch"):
@@ -662,6 +663,20 @@ def one_runs_transactions(place):
     return "one node, two shards, with transactions and more than four sorted runs, ended by SIGKILL", lines
 
 
+def one_receipts(place: str) -> tuple[str, list[str]]:
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
+    wanted = fill([node.port], random.Random(27), "one", 100)
+    add_fields(node.port, wanted)
+    subprocess.run([PROGRAM, "compact", f"localhost:{node.port}"], check=True)
+    client = Client(node.port)
+    for key, query, status in [("counted", "", 200), ("rejected", "&max=0", 412)]:
+        assert client.ask("POST", f"/incr?key=count{query}", None, {"Idempotency-Key": key})[0] == status
+    lines = found(node.port, certain(wanted | {b"count": b"1"}))
+    node.end(signal.SIGKILL)
+    assert manifest_formats(place) == {7}
+    return "one node, two shards, with receipts in its tables and its log, ended by SIGKILL", lines
+
+
 def lock_ports() -> socket.socket:
     """Waits until no test on this host uses `PORTS`. Closing the socket releases them."""
     while True:
@@ -698,6 +713,6 @@ def main(makers: list[Callable[[str], tuple[str, list[str]]]]) -> None:
 if __name__ == "__main__":
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
-    ones += [one_grace, one_watched, one_runs, one_runs_transactions]
+    ones += [one_grace, one_watched, one_runs, one_runs_transactions, one_receipts]
     starts = [three_waiting, three_readdressed, three_reforming]
     main([*ones, *threes, three_history, three_mistyped, three_starting, three_repairing, *starts])

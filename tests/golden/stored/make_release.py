@@ -278,7 +278,6 @@ def three_growing(place: str) -> Fixture:
     # The first member keeps stale rows of these two keys.
     third = start(2, 3)
     until("the third has met the first", lambda: third.health() == "degraded")
-    # An incomplete replica refuses writes with an Idempotency-Key, which `write` sends.
     assert Client(third.port).ask("DELETE", f"/kv/{deleted}")[0] == 200
     assert Client(third.port).ask("PUT", f"/kv/{changed}", b"after the move")[0] == 200
     lines = updated(lines, [f"{deleted} deleted\n", *found(third.port, {changed.encode(): [b"after the move"]})])

@@ -29,7 +29,7 @@ fn gateway(response: String) -> (String, Receiver<String>) {
 }
 
 #[test]
-fn a_write_is_not_repeated_after_a_gateways_error_in_json() {
+fn a_write_without_a_receipt_is_not_repeated_after_a_gateways_error_in_json() {
     let dir = scratch();
     for (status, body, exit, sent) in [
         (504, r#"{"error":"Gateway Timeout"}"#, 4, 1),
@@ -38,7 +38,7 @@ fn a_write_is_not_repeated_after_a_gateways_error_in_json() {
     ] {
         let response = format!("HTTP/1.1 {status} X\r\nConnection: close\r\n\r\n{body}");
         let [(first, to_first), (second, to_second)] = [response.clone(), response].map(gateway);
-        for line in ["incr n", "put k v", "del k"] {
+        for line in ["incr -no-receipt n", "put k v", "del k"] {
             command(dir.path()).run(&format!("{line} -url {first},{second}")).exits(exit);
             assert_eq!(to_first.try_iter().chain(to_second.try_iter()).count(), sent, "{line}: {body}");
         }

@@ -68,11 +68,13 @@ fn rows_that_may_be_stored_are_named_and_not_sent_again() {
         response(503, "kvstore", r#"{"error":"uncertain","outcome":"unknown"}"#),
         response(503, "kvstore", r#"{"error":"uncertain","outcome":"unknown","failed_items":[1]}"#),
     ] {
-        for flags in ["-q", "-if absent"] {
-            let (ended, bodies) = import(flags, &failure);
-            ended.exits(4).says(r#"the 2 rows from the key "k" to the key "k" may be stored"#).says("-skip 1,");
-            assert_eq!(bodies.len(), 1, "{flags}: {failure}");
-        }
+        let (ended, bodies) = import("-q", &failure);
+        ended.exits(4).says(r#"the 2 rows from the key "k" to the key "k" may be stored"#).says("-skip 1,");
+        assert_eq!(bodies.len(), 1, "{failure}");
+        // A conditional put has a receipt, so it can be repeated.
+        let (ended, bodies) = import("-if absent", &failure);
+        ended.exits(0);
+        assert_eq!(bodies, ["1", "1", "2"], "{failure}");
     }
 }
 

@@ -95,18 +95,28 @@ impl Driver {
                     "condition" => condition(condition), "idempotencyKey" => idempotency_key(text), "ttl" => ttl(hours));
                 json!(put.await?)
             }
-            "delete" => json!(configure!(kv.delete(text(first)), options, "condition" => condition(condition)).await?),
+            "delete" => {
+                let delete = configure!(kv.delete(text(first)), options,
+                    "condition" => condition(condition), "idempotencyKey" => idempotency_key(text));
+                json!(delete.await?)
+            }
             "batch" => {
                 let items = first.as_object().expect("an object").iter().map(|(key, value)| batch_item(key, value));
                 json!(configure!(kv.batch(items), options, "ends" => ends(|ends| UNIX_EPOCH + millis(ends))).await?)
             }
             "incr" => {
                 let by = text(&options["by"]["$integer"]).parse().expect("an integer");
-                json!(configure!(kv.incr(text(first), by), options, "max" => max(integer)).await?)
+                let incr = configure!(kv.incr(text(first), by), options,
+                    "max" => max(integer), "idempotencyKey" => idempotency_key(text));
+                json!(incr.await?)
             }
             "expire" => json!(kv.expire(text(first), hours(&args[1])).await?),
             "transaction" => {
-                let results = kv.transaction(list(first).iter().map(transaction_item)).await?;
+                let items = list(first).iter().map(transaction_item);
+                let results = match options["idempotencyKey"].as_str() {
+                    Some(key) => kv.transaction_with_key(key, items).await?,
+                    None => kv.transaction(items).await?,
+                };
                 results.into_iter().map(encode_result).collect()
             }
             "scan" => {
@@ -120,7 +130,8 @@ impl Driver {
                 self.add_stream(events.try_filter_map(|event| async { Ok(encode_event(event)) }))
             }
             "withOptions" => self.add_client(configure!(kv, options, "consistency" => with_consistency(consistency),
-                "timeoutMs" => with_timeout(millis), "retryForMs" => with_retry_for(millis))),
+                "timeoutMs" => with_timeout(millis), "retryForMs" => with_retry_for(millis),
+                "receipts" => with_receipts(boolean))),
             "setNodes" => json!(kv.set_nodes(list(first).iter().map(text))?),
             "close" => json!(kv.close()),
             _ => panic!("unknown method: {method}"),
@@ -161,6 +172,10 @@ fn list(value: &Value) -> &[Value] {
 
 fn integer(value: &Value) -> i64 {
     value.as_i64().expect("an integer")
+}
+
+fn boolean(value: &Value) -> bool {
+    value.as_bool().expect("a boolean")
 }
 
 fn count(value: &Value) -> usize {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::node_clock::{DATE_RESOLUTION_MS, ask_date_ms};
+use super::node_clock::ask_date_ms;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::time::Instant;
 use crate::cli::StartError;
@@ -16,7 +16,7 @@ use crate::cli::client::not_done;
 use crate::http::Method;
 use crate::http::fields::UNTIL_FIELD;
 use crate::remote::Request;
-use crate::remote::client::{Client, Error, Kind, RequestKind};
+use crate::remote::client::{Client, DATE_RESOLUTION_MS, Error, Kind, RequestKind};
 use crate::rt::threaded::{Clock, sleep};
 
 /// A batch has this fraction of `-timeout` to arrive, because a follower stands still for as long after a node's crash.

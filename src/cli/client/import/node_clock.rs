@@ -5,11 +5,8 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::http::Method;
 use crate::remote::Request;
-use crate::remote::client::{Client, Error, RequestKind};
+use crate::remote::client::{Client, DATE_RESOLUTION_MS, Error, RequestKind};
 use crate::rt::threaded::{Clock, wall_ms};
-
-/// The header field `Date` has whole seconds.
-pub(super) const DATE_RESOLUTION_MS: u64 = 1000;
 
 /// Runs on from one reading, so a step of this machine's clock does not move it.
 #[derive(Clone, Copy)]

@@ -36,7 +36,7 @@ fn read(key: &str) -> Item {
 }
 
 fn write(key: &str, effect: Effect, state: State<'_>) -> Item {
-    Item { write: Some(ItemWrite { effect, change: Metadata::default().wrap(Version::ZERO, state) }), ..read(key) }
+    Item { write: Some(ItemWrite::new(effect, Metadata::default().wrap(Version::ZERO, state))), ..read(key) }
 }
 
 fn put(key: &str) -> Item {

@@ -301,7 +301,9 @@ impl Responder {
     /// Refuses an operation that a size limit forbids. Returns true if it has.
     #[cold]
     fn refuse_beyond_limit(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &DataOp<'_>) -> bool {
-        let Some(usage) = violated_limit(&context.admin.sizes.exceeded, op) else {
+        // A request with an `Idempotency-Key` may have a stored answer, so its operation checks the limits.
+        let Some(usage) = violated_limit(&context.admin.sizes.exceeded, op).filter(|_| !op.has_idempotency_key())
+        else {
             return false;
         };
         let error = ApiError::QuotaExceeded(Box::new(usage.clone()));

@@ -10,6 +10,7 @@
 pub(super) mod backup;
 pub(super) mod call;
 pub(super) mod get;
+mod keyed;
 mod mget;
 mod node;
 mod past;
@@ -38,6 +39,8 @@ use super::conn::slot::State;
 use super::request::op::{DataOp, Op};
 use super::response::buffer::ResponseBuffer;
 use super::response::error::ApiError;
+use crate::node::coordinator::batch::Content;
+use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::failure::Failure;
 
 /// Starts an operation. Returns the state of its slot, or `None` if its response is in the out buffer already.
@@ -90,4 +93,15 @@ pub(super) fn respond(
     let mut encoded = ResponseBuffer::new(context.spare_buffers.take());
     encode(&mut encoded);
     Some(State::Ready(ReadyResponse::Encoded(encoded)))
+}
+
+/// Counts a write of one key in the metrics, and returns its kind.
+#[inline]
+fn count_write(counters: &Counters, content: &Content<'_>) -> WriteKind {
+    let (written, metric) = match content {
+        Content::Deleted => (WriteKind::Delete, Metric::Deletes),
+        Content::Text(_) | Content::Bytes(_) => (WriteKind::Put, Metric::Writes),
+    };
+    counters.count(metric);
+    written
 }

@@ -7,9 +7,9 @@ use super::call::{Advanced, Call, Progress};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, Proposal};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::node::api::conn::context::Context;
-use crate::node::api::request::etags::NO_VERSION;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::messages::address::{CoordinatorTicket, RequestId};
@@ -79,10 +79,8 @@ fn admit(mut request: CasRequest, read: &Outcome, now_ms: u64) -> Option<CasRequ
     if write.condition != Condition::Is(current.lineage.first) {
         // The length of the named version is unknown, so nothing may be written. The proposer still tells the client
         // the current version, or recognises a repeated request.
-        write.condition = Condition::Is(NO_VERSION);
+        write.condition = Condition::Is(Version::IMPOSSIBLE);
         return Some(request);
     }
-    let (new, _) = write.change.as_entry().client_view(now_ms);
-    let is_shorter = new.value().map_or(0, <[u8]>::len) < current.value()?.len();
-    (is_shorter || current.is_renewed_by(write)).then_some(request)
+    current.is_shrunk_or_renewed_by(write).then_some(request)
 }

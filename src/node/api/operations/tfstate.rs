@@ -109,7 +109,8 @@ fn start(
     items: Vec<TransactionItem<'_>>,
 ) -> Result<PendingTransaction, ApiError> {
     let level = ConsistencyLevel::Quorum;
-    PendingTransaction::start(context, request_id, TransactionRequest { items, level, tenant }, false)
+    let request = TransactionRequest { items, level, tenant, idempotency_key: None, until_ms: None };
+    PendingTransaction::start(context, request_id, request, false)
 }
 
 /// Returns an item without a condition that writes `content`, or else reads.

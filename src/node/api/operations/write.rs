@@ -2,8 +2,11 @@
 
 use std::num::NonZeroU64;
 
+use super::count_write;
+use super::keyed;
 use super::running::Operation;
 use super::shrink::ShrinkingWrite;
+use super::transaction::PendingTransaction;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::consistency::ConsistencyLevel;
@@ -12,16 +15,16 @@ use crate::base::version::Version;
 use crate::node::api::conn::context::Context;
 use crate::node::api::conn::ready_response::ReadyResponse;
 use crate::node::api::conn::slot::{KeyBarrier, State};
-use crate::node::api::prefix_rules::size_check::{limit_of, may_shrink};
+use crate::node::api::prefix_rules::size_check::{limit_of, limit_on_write, may_shrink};
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::op::KeyWrite;
 use crate::node::api::request::write_options::check_expiry;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::batch::{BatchItem, Content};
+use crate::node::coordinator::batch::BatchItem;
 use crate::node::messages::address::{CoordinatorTicket, RequestId};
 use crate::node::messages::mesh::CasRequest;
 use crate::node::messages::outcome::Outcome;
-use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::counters::{Metric, WriteKind};
 
 /// Starts the write of one key.
 #[inline(always)] // Saves a copy of the state.
@@ -34,10 +37,10 @@ pub(in crate::node::api) fn start(
     let admission = context.core.admission();
     let options = &request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
-    check_in_time(options.until_ms, encoder.now_ms)?;
     if let Some(condition) = options.condition {
-        return propose(context, request_id, request, condition);
+        return start_conditional(context, request_id, request, condition);
     }
+    check_in_time(options.until_ms, encoder.now_ms)?;
     let needed = admission.write_quorum(options.level)?;
     let written = count_write(&encoder.counters, &request.content);
     let key = &request.key[..];
@@ -56,6 +59,28 @@ pub(in crate::node::api) fn start(
 #[inline]
 fn check_in_time(until_ms: Option<NonZeroU64>, now_ms: u64) -> Result<(), ApiError> {
     if until_ms.is_some_and(|until_ms| until_ms.get() < now_ms) { Err(ApiError::TooLate) } else { Ok(()) }
+}
+
+/// Starts a write with a condition, or with an `Idempotency-Key`.
+fn start_conditional(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    request: &mut KeyWrite<'_>,
+    condition: Condition,
+) -> Result<State, ApiError> {
+    let Some(idempotency_key) = &request.options.idempotency_key else {
+        check_in_time(request.options.until_ms, context.encoder.now_ms)?;
+        return propose(context, request_id, request, condition);
+    };
+    let limit = limit_on_write(&context.admin.sizes.exceeded, &request.key, &request.content, request.effect).cloned();
+    if request.options.has_row_hash() && !keyed::has_receipts(context) {
+        return match limit.filter(|_| !may_shrink(request)) {
+            Some(limit) => Err(ApiError::QuotaExceeded(Box::new(limit))),
+            None => propose(context, request_id, request, condition),
+        };
+    }
+    let write = PendingTransaction::start_write(context, request_id, request, idempotency_key, limit)?;
+    Ok(State::running(Operation::Transaction(write)))
 }
 
 /// Starts a write that the proposer of its key decides.
@@ -87,16 +112,6 @@ fn propose(
     let any_of = std::mem::take(&mut request.options.any_of);
     context.coordinator.start_cas_any_of(context.core, client, CasRequest::new(key.into(), proposal), any_of);
     Ok(State::Write(context.now, Some(KeyBarrier::on(key))))
-}
-
-/// Counts a write of one key in the metrics, and returns its kind.
-fn count_write(counters: &Counters, content: &Content<'_>) -> WriteKind {
-    let (written, metric) = match content {
-        Content::Deleted => (WriteKind::Delete, Metric::Deletes),
-        Content::Text(_) | Content::Bytes(_) => (WriteKind::Put, Metric::Writes),
-    };
-    counters.count(metric);
-    written
 }
 
 /// Starts a batch of writes.

@@ -100,7 +100,7 @@ impl Demand {
             DataOp::Write(write) if write.options.condition.is_some() => {
                 keys.push(fingerprint(&write.key));
                 is_of_holder = renews_or_releases(write);
-                RequestKind::Conditional
+                if op.has_idempotency_key() { RequestKind::Transaction } else { RequestKind::Conditional }
             }
             DataOp::Transaction(request) => {
                 let writes = request.items.iter().filter(|item| item.write.is_some());

@@ -15,9 +15,6 @@ pub(in crate::node::api) const IF_MATCH: &str = "If-Match";
 pub(in crate::node::api) const IF_NONE_MATCH: &str = "If-None-Match";
 const IF_RANGE: &str = "If-Range";
 
-/// No clock reaches this version, so a condition on it is always false. Zero would match a key that was never written.
-pub(in crate::node::api) const NO_VERSION: Version = Version { hlc: u64::MAX, origin: u32::MAX };
-
 /// What Caddy and Apache append to a tag when they compress a response.
 const CODING_SUFFIXES: [&[u8]; 4] = [b"-gzip", b"-br", b"-zstd", b"-deflate"];
 
@@ -182,7 +179,7 @@ pub(super) fn if_match_of_write(fields: &[u8]) -> Result<Option<(Condition, Vec<
             }
         }
     }
-    let highest = versions.iter().max().copied().unwrap_or(NO_VERSION);
+    let highest = versions.iter().max().copied().unwrap_or(Version::IMPOSSIBLE);
     if versions.len() == 1 {
         versions.clear();
     }

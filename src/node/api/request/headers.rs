@@ -3,7 +3,7 @@
 
 use super::routes::{IDEMPOTENCY_KEY, Route, Target};
 use super::{checksum, number, unknown_name};
-use crate::http::fields::{self, OWN_PREFIX, PREFIX_LENGTH_FIELD, has_own_prefix};
+use crate::http::fields::{self, OWN_PREFIX, PREFIX_LENGTH_FIELD, UNTIL_FIELD, has_own_prefix};
 use crate::http::server::request::{Method, Request};
 use crate::node::api::response::error::ApiError;
 
@@ -24,6 +24,12 @@ pub(super) fn check(route: Option<&Route>, request: &Request<'_>) -> Result<(), 
     }
     if fields::values(request.fields, PREFIX_LENGTH_FIELD).any(|length| number::<usize>(length).is_none()) {
         return Err(ApiError::BadParameter("X-KV-Prefix-Length is a number of bytes"));
+    }
+    let is_put_or_batch =
+        matches!(route.target, Target::Put | Target::Bytes | Target::Batch) && method != Method::Delete;
+    let has_until = fields::values(request.fields, UNTIL_FIELD).next().is_some();
+    if has_until && !request.has_idempotency_key && !is_put_or_batch {
+        return Err(ApiError::BadParameter("X-KV-Until needs an Idempotency-Key, except on a put or a batch"));
     }
     if fields::values(request.fields, "Content-MD5").next().is_some() {
         checksum::check(request)?;

@@ -25,7 +25,7 @@ use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX, PUT_BODY_BYTES_MAX,
     TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use crate::base::record::is_reserved_key;
+use crate::base::record::{is_receipt_key, is_reserved_key};
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadQuery;
@@ -164,7 +164,6 @@ fn decode_allowed<'a>(
 /// Completes the operation of a decoded head with the body of the request.
 #[inline]
 fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a>, ApiError> {
-    let key_fields = request.has_idempotency_key.then_some(request.fields);
     match head {
         DecodedHead::Complete(op) => check_no_body(request).map(|()| op),
         DecodedHead::DeletePrefix(deletion) => {
@@ -187,16 +186,16 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
         }
         DecodedHead::Put(write_options) => {
             let (key, content, body_options) = body::parse_put(request.body)?;
-            let write_options = write_options.merge(&body_options, key_fields)?;
+            let write_options = write_options.merge(&body_options, request)?;
             Ok(Op::write(key_bytes(key), content, write_options))
         }
         DecodedHead::PutBytes(key, write_options) => {
-            let write_options = write_options.merge(&WriteOptions::default(), key_fields)?;
+            let write_options = write_options.merge(&WriteOptions::default(), request)?;
             Ok(Op::write(key, Content::of(request.body), write_options))
         }
         DecodedHead::Batch(write_options) => {
             let (items, body_options) = body::parse_batch(request.body)?;
-            batch(items, &write_options.merge(&body_options, key_fields)?)
+            batch(items, &write_options.merge(&body_options, request)?)
         }
         DecodedHead::Delete(key, write_options) => {
             let (body_key, body_options) = body::parse_delete(request.body)?;
@@ -206,7 +205,7 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
                 }
                 (key, body_key) => key.or(body_key).ok_or(ApiError::MissingKey(NO_KEY))?,
             };
-            Ok(Op::write(key, Content::Deleted, write_options.merge(&body_options, key_fields)?))
+            Ok(Op::write(key, Content::Deleted, write_options.merge(&body_options, request)?))
         }
     }
 }
@@ -477,8 +476,8 @@ fn validate_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a,
         0 => Err(ApiError::MissingKey(missing)),
         bytes if bytes > KEY_BYTES_MAX => Err(ApiError::KeyTooLong { bytes }),
         // Clients may read and delete keys that are not UTF-8, and never find a value. That must also hold for the key
-        // of a transaction record, so the request goes to a longer key.
-        _ if is_reserved_key(&key) => Ok([&key[..], &[0]].concat().into()),
+        // of a transaction record or a receipt, so the request goes to a longer key.
+        _ if is_reserved_key(&key) || is_receipt_key(&key) => Ok([&key[..], &[0]].concat().into()),
         _ => Ok(key),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::etags::TagLists;
 use super::key_list::KeyList;
-use super::write_options::WriteOptions;
+use super::write_options::{IdempotencyKey, WriteOptions};
 use crate::base::changefeed::WatchedKeys;
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
@@ -158,6 +158,9 @@ pub(crate) struct TransactionRequest<'a> {
     pub items: Vec<TransactionItem<'a>>,
     pub level: ConsistencyLevel,
     pub tenant: Tenant,
+    pub idempotency_key: Option<Box<IdempotencyKey>>,
+    /// The value of `X-KV-Until`.
+    pub until_ms: Option<NonZeroU64>,
 }
 
 /// One decoded item of a transaction.
@@ -176,12 +179,13 @@ impl TransactionRequest<'_> {
     }
 
     fn into_owned(self) -> TransactionRequest<'static> {
-        let items = self.items.into_iter().map(|item| TransactionItem {
+        let TransactionRequest { items, level, tenant, idempotency_key, until_ms } = self;
+        let items = items.into_iter().map(|item| TransactionItem {
             key: item.key.into_owned().into(),
             write: item.write.map(|(content, effect)| (content.into_owned(), effect)),
             options: item.options,
         });
-        TransactionRequest { items: items.collect(), level: self.level, tenant: self.tenant }
+        TransactionRequest { items: items.collect(), level, tenant, idempotency_key, until_ms }
     }
 }
 
@@ -371,6 +375,14 @@ impl DataOp<'_> {
                 level => level,
             },
             Self::Watch(_) => ConsistencyLevel::Default,
+        }
+    }
+
+    pub(crate) fn has_idempotency_key(&self) -> bool {
+        match self {
+            Self::Write(write) => write.options.idempotency_key.is_some(),
+            Self::Transaction(request) => request.idempotency_key.is_some(),
+            _ => false,
         }
     }
 

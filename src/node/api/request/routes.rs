@@ -195,9 +195,9 @@ impl Route {
     pub(super) fn own_headers(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {
             (Target::Get | Target::Bytes | Target::TerraformState, Method::Get) => &["X-KV-After"],
-            (Target::Put | Target::Bytes, Method::Post | Method::Put) => &[IDEMPOTENCY_KEY, UNTIL_FIELD],
-            (Target::Delete | Target::Expire | Target::Bytes, Method::Post | Method::Put | Method::Delete) => {
-                &[IDEMPOTENCY_KEY]
+            (Target::Put | Target::Increment | Target::Transaction, Method::Post | Method::Put)
+            | (Target::Delete | Target::Expire | Target::Bytes, Method::Post | Method::Put | Method::Delete) => {
+                &[IDEMPOTENCY_KEY, UNTIL_FIELD]
             }
             (Target::Batch, Method::Post) => &[PREFIX_LENGTH_FIELD, UNTIL_FIELD],
             _ => &[],

@@ -384,8 +384,8 @@ fn one_of_our_headers_is_refused_where_it_has_no_effect() {
         ("POST /batch", "Idempotency-Key: a", "400 this request takes no header Idempotency-Key;"),
         ("HEAD /kv/a", "X-KV-After: 000000000000000a.00000002", "Get "),
         ("PUT /kv/a", "X-KV-Until: soon", "400 X-KV-Until is one whole number"),
-        ("PUT /kv/a", "X-KV-Until: 5\nIdempotency-Key: 1", "400 X-KV-Until cannot be combined"),
-        ("DELETE /kv/a", "X-KV-Until: 5", "400 this request takes no header X-KV-Until"),
+        ("PUT /kv/a", "X-KV-Until: 5\nIdempotency-Key: 1", "Write"),
+        ("DELETE /kv/a", "X-KV-Until: 5", "400 X-KV-Until needs an Idempotency-Key"),
         ("GET /kv/a", "X-Request-Id: 1", "Get "),
         ("GET /internal/peer", "X-KV-Later: 1", "Peer"),
     ] {

@@ -20,8 +20,10 @@ use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
 use crate::http::server::request::Request;
+use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::expiry::Expiry;
+use crate::node::shared::quota::Tenant;
 
 pub(crate) const BAD_TTL: &str =
     "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
@@ -52,10 +54,21 @@ pub struct WriteOptions {
     pub keeps_expiry: bool,
     /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
     pub any_of: Vec<Version>,
-    /// The value of `X-KV-Until`. A put or a batch that arrives after this time is refused.
+    /// The value of `X-KV-Until`. The write is not applied after this time.
     pub until_ms: Option<NonZeroU64>,
-    /// The hash of the `Idempotency-Key`.
-    pub idempotency_key: Option<u64>,
+    pub(crate) idempotency_key: Option<Box<IdempotencyKey>>,
+}
+
+/// The `Idempotency-Key` of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IdempotencyKey {
+    /// The value without its quotes.
+    pub text: Box<[u8]>,
+    /// The hash by which the row of a put, a deletion or a change of expiry names its request. That is all that 0.18.0
+    /// stores, so a request that it would refuse has none.
+    row_hash: Option<u64>,
+    /// Whose share of the core's transactions the request uses.
+    pub tenant: Tenant,
 }
 
 /// Parses a value of `ttl`. Returns `None` if it is malformed or out of range.
@@ -88,15 +101,11 @@ pub(crate) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
 }
 
 /// Returns the time in `X-KV-Until`, if the header fields have one.
-fn parse_until(head_fields: &[u8]) -> Result<Option<NonZeroU64>, ApiError> {
+pub(super) fn parse_until(head_fields: &[u8]) -> Result<Option<NonZeroU64>, ApiError> {
     let mut times =
         fields::values(head_fields, fields::UNTIL_FIELD).map(|text| NonZeroU64::new(parse_expiry_time(text)?));
     match (times.next(), times.next()) {
         (None, _) => Ok(None),
-        // A late attempt would be told that nothing was written, although an earlier one may have succeeded.
-        _ if fields::values(head_fields, super::routes::IDEMPOTENCY_KEY).next().is_some() => {
-            Err(ApiError::BadParameter("X-KV-Until cannot be combined with Idempotency-Key"))
-        }
         (Some(Some(time_ms)), None) => Ok(Some(time_ms)),
         _ => Err(ApiError::BadParameter("X-KV-Until is one whole number of milliseconds since 1970")),
     }
@@ -162,8 +171,8 @@ impl WriteOptions {
     }
 
     /// Merges these options from the head with those from the body, and adds the idempotency key, which makes
-    /// the write conditional. `key_fields` holds the header fields, unless they are known to have no idempotency key.
-    pub(super) fn merge(self, body: &WriteOptions, key_fields: Option<&[u8]>) -> Result<WriteOptions, ApiError> {
+    /// the write conditional.
+    pub(super) fn merge(self, body: &WriteOptions, request: &Request<'_>) -> Result<WriteOptions, ApiError> {
         let condition_of = |options: &WriteOptions| Some((options.condition?, options.if_present));
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
         let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
@@ -177,12 +186,14 @@ impl WriteOptions {
         {
             return Err(BodyError::new(TTL_AND_EXPIRY_TIME).into());
         }
-        let (idempotency_key, condition) = match key_fields {
-            Some(fields) => {
-                let key = parse_idempotency_key(fields, condition.is_some())?;
-                (key, condition.or(key.map(|_| Condition::Any)))
+        let (idempotency_key, condition) = if request.has_idempotency_key {
+            let mut key = IdempotencyKey::parse(request)?;
+            if self.until_ms.is_none() {
+                key.row_hash = Some(row_hash_of(request, &key, condition.is_some()));
             }
-            None => (None, condition),
+            (Some(key), condition.or(Some(Condition::Any)))
+        } else {
+            (None, condition)
         };
         Ok(WriteOptions {
             level: merge_levels(self.level, body.level)?,
@@ -217,24 +228,38 @@ impl WriteOptions {
         Ok(Effect::Increment(Increment { by, min, max, ttl_ms }))
     }
 
-    /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
-    /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
-    /// for a retry. All releases must compute the same hash, because a retry may reach any member.
+    /// Returns the text by which two writes of a key are compared if they have the same `Idempotency-Key`. It must be
+    /// the same in all releases, because a retry may reach any member.
+    pub(in crate::node::api) fn describe(&self, state: State<'_>, effect: Effect) -> String {
+        let value = match state {
+            State::Live { value, .. } => KeyHash::of(value).fingerprint(),
+            State::Deleted => 0,
+        };
+        let expiry = match self.expiry {
+            // A retry may meet other rules.
+            None | Some(Expiry::Never | Expiry::ByRule(_)) => "0".to_owned(),
+            Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
+            Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
+        };
+        format!("{} {expiry} {value}{}", self.describe_condition(), effect.idempotency_suffix())
+    }
+
+    /// Returns the beginning of that text.
+    pub(in crate::node::api) fn describe_condition(&self) -> String {
+        let present = if self.if_present { "present," } else { "" };
+        format!("{present}{}", self.condition.unwrap_or(Condition::Any))
+    }
+
+    /// True if the write has an `Idempotency-Key` that its row can stand in for, as long as there are no receipts.
+    pub(in crate::node::api) fn has_row_hash(&self) -> bool {
+        self.idempotency_key.as_ref().is_some_and(|key| key.row_hash.is_some())
+    }
+
+    /// Returns the entry to write, with its row metadata but without a version.
     pub(in crate::node::api) fn entry(&self, state: State<'_>, effect: Effect, now_ms: u64) -> OwnedEntry {
-        let idempotency_hash = self.idempotency_key.zip(self.condition).map(|(idempotency_key, condition)| {
-            let value = match state {
-                State::Live { value, .. } => KeyHash::of(value).fingerprint(),
-                State::Deleted => 0,
-            };
-            let expiry = match self.expiry {
-                // A retry may meet other rules.
-                None | Some(Expiry::Never | Expiry::ByRule(_)) => "0".to_owned(),
-                Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
-                Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
-            };
-            let present = if self.if_present { "present," } else { "" };
-            let suffix = effect.idempotency_suffix();
-            let text = format!("{idempotency_key} {present}{condition} {expiry} {value}{suffix}");
+        let row_hash = self.idempotency_key.as_ref().and_then(|key| key.row_hash);
+        let idempotency_hash = row_hash.map(|row_hash| {
+            let text = format!("{row_hash} {}", self.describe(state, effect));
             KeyHash::of(text.as_bytes()).fingerprint()
         });
         let (meta, state) = match self.expiry {
@@ -304,22 +329,29 @@ fn with_header_condition(
     }
 }
 
-/// Returns the hash of the `Idempotency-Key`, if there is one.
-fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u64>, ApiError> {
-    let mut keys = fields::values(fields, IDEMPOTENCY_KEY);
-    let Some(key) = keys.next() else {
-        return Ok(None);
-    };
-    let is_single = keys.next().is_none();
-    let is_valid = |key: &[u8]| {
-        let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
-        is_single && is_printable && (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
-    };
-    let quoted = key.strip_prefix(b"\"");
-    let unquoted = quoted.and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
-    if !is_valid(key) && !is_valid(unquoted) {
-        return Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"));
+impl IdempotencyKey {
+    /// Parses the header of a request that has one.
+    #[inline(never)]
+    pub(super) fn parse(request: &Request<'_>) -> Result<Box<IdempotencyKey>, ApiError> {
+        let mut keys = fields::values(request.fields, IDEMPOTENCY_KEY);
+        let key = keys.next().unwrap_or_default();
+        let is_single = keys.next().is_none();
+        let is_valid = |key: &[u8]| {
+            let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
+            is_single && is_printable && (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
+        };
+        let quoted = key.strip_prefix(b"\"");
+        let unquoted = quoted.and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
+        if !is_valid(key) && !is_valid(unquoted) {
+            return Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"));
+        }
+        let tenant = tenant_of(request.authorization);
+        Ok(Box::new(IdempotencyKey { text: unquoted.into(), row_hash: None, tenant }))
     }
-    // Stored rows contain this hash, in which the quotes count only for a write with a condition.
-    Ok(Some(KeyHash::of(if has_condition { key } else { unquoted }).fingerprint()))
+}
+
+/// Returns the hash of an `Idempotency-Key` for rows. In it, the quotes count if the write has a condition.
+fn row_hash_of(request: &Request<'_>, key: &IdempotencyKey, has_condition: bool) -> u64 {
+    let as_sent = fields::values(request.fields, IDEMPOTENCY_KEY).next().filter(|_| has_condition);
+    KeyHash::of(as_sent.unwrap_or(&key.text)).fingerprint()
 }

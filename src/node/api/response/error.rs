@@ -51,6 +51,15 @@ const UNMATCHED: &str = "the key has no value of the version that If-Match names
 
 const TOO_LATE: &str = "the request has arrived after its X-KV-Until, and was not applied";
 
+const TOO_LATE_TO_REPEAT: &str = "X-KV-Until has passed, so this attempt was not applied; no answer to an earlier one is \
+    stored any more, or there was none; outcome: unknown";
+
+const KEY_REUSED: &str = "this Idempotency-Key was used for this key with another request; nothing was done; \
+    use a new one for each operation";
+
+const NO_RECEIPTS: &str = "an Idempotency-Key with X-KV-Until, on an increment or on a transaction needs this release on \
+    all members, and one runs 0.18.0 or has not been reached yet; nothing was done; upgrade or start it";
+
 const NO_WEBDAV: &str = "PROPFIND needs Depth: 0 and a path that ends in /; list keys with /scan";
 
 const NOT_LOCKED: &str = "the request has an ID, but the state is not locked; nothing was done";
@@ -83,6 +92,8 @@ pub(crate) enum ApiError {
     Unmatched,
     /// A put or a batch has arrived after the time in its `X-KV-Until`.
     TooLate,
+    /// The request needs a receipt, and not all members are known to handle those.
+    NoReceipts,
     /// The range of a read has no byte of the value, which has this length.
     BeyondValue {
         length: usize,
@@ -317,6 +328,7 @@ fn describe_full_disk(free_space: FreeSpace) -> Cow<'static, str> {
             "the disk has no room for writes: the {} MiB that are left are kept for deletions; reads and deletions go on",
             bytes >> 20
         ),
+        FreeSpace::NoneForReceipts => "the disk has no room for writes; reads and deletions go on".into(),
         FreeSpace::NoInodes => "the file system has room, but no inodes for new files (df -i); reads go on".into(),
         FreeSpace::Unknown => "the disk is full, or else read-only, as the replica's log tells; reads go on, and if \
                                deletions do not, remove snapshots or other files"
@@ -412,6 +424,9 @@ fn describe_declined(declined: &Declined) -> (Status, &'static str, Cow<'static,
             );
             (Status::BadRequest, "too_many_keys", text.into())
         }
+        Declined::TooLate => (Status::Gone, "too_late", TOO_LATE_TO_REPEAT.into()),
+        Declined::KeyReused => (Status::UnprocessableContent, "idempotency_key_reused", KEY_REUSED.into()),
+        Declined::BeyondSizeLimit => unreachable!("the operation adds the limit"),
         Declined::ReadsTooLarge => {
             let limit = TRANSACTION_READ_BYTES_MAX >> 20;
             let text = format!("a transaction reads up to {limit} MiB of values; nothing was done");
@@ -601,6 +616,7 @@ impl ApiError {
             ApiError::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
             ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
             ApiError::TooLate => (Status::PreconditionFailed, "too_late", TOO_LATE.into()),
+            ApiError::NoReceipts => (bad, "no_receipts", NO_RECEIPTS.into()),
             ApiError::BeyondValue { length } => describe_beyond_value(*length),
             ApiError::NoWebDav => (Status::NotImplemented, "no_webdav", NO_WEBDAV.into()),
             ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
@@ -648,10 +664,11 @@ impl ApiError {
             // A client that repeated the whole batch would write its stored items again, perhaps over newer values.
             ApiError::PartialBatch(_) => Some("unknown"),
             ApiError::PartialDeletion { cause, .. } => cause.outcome().or(Some("not_applied")),
-            ApiError::Change(ChangeError::Unknown) => Some("unknown"),
+            ApiError::Change(ChangeError::Unknown) | ApiError::Declined(Declined::TooLate) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Rejected { .. }
             | ApiError::Abandoned
+            | ApiError::NoReceipts
             | ApiError::Declined(_)
             | ApiError::QuotaExceeded(_)
             | ApiError::RateLimited { .. }

@@ -215,9 +215,6 @@ pub(super) fn put_rejected_items(out: &mut Vec<u8>, declined: &Declined) {
         out.push(if at == 0 { b'[' } else { b',' });
         out.extend(format!("{{\"index\":{},", item.index).bytes());
         put_item_fields(out, &item.key, &item.found);
-        if let Some(bytes) = item.omitted_bytes {
-            out.extend(format!(",\"bytes\":{bytes}").bytes());
-        }
         out.push(b'}');
     }
     out.push(b']');
@@ -235,6 +232,9 @@ pub(crate) fn put_item_fields(out: &mut Vec<u8>, key: &[u8], result: &ItemResult
     }
     out.extend_from_slice(b",\"version\":");
     json::put_text(out, &format_version(result.version));
+    if let Some(bytes) = result.omitted_bytes {
+        out.extend(format!(",\"bytes\":{bytes}").bytes());
+    }
 }
 
 /// Appends the field `value` for text, `base64` for other bytes, and nothing for a deletion.

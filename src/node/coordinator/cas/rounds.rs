@@ -13,7 +13,7 @@ use crate::base::condition::proposal::{Command, Needed, TransactionStep};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::member::NodeId;
-use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::base::record::{OwnedEntry, OwnedRow, Row, is_receipt_key};
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -303,13 +303,18 @@ impl Cas {
                     Some(skipped) => skipped,
                     None => return Some(ReplicaRequest::Read),
                 },
-                Action::ReserveVersions { above, count } => {
-                    if is_standalone {
-                        // Plain writes go by this clock alone, so it must follow a commit version of another core.
-                        shards.clock.observe(above);
+                Action::ReserveVersions { above, count } if is_standalone => {
+                    // Plain writes go by this clock alone, so it must follow a commit version of another core.
+                    shards.clock.observe(above);
+                    // In a cluster, the prepare phase refuses the lock of a receipt that has no room.
+                    let needs_room = is_receipt_key(key) && round.proposer.only_adds_data();
+                    if needs_room && let Err(failure) = shards.check_room_for(shard, key) {
+                        Event::Refused(failure)
+                    } else {
+                        Event::Reserved(reserve_ballot(core, above, count))
                     }
-                    Event::Reserved(reserve_ballot(core, above, count))
                 }
+                Action::ReserveVersions { above, count } => Event::Reserved(reserve_ballot(core, above, count)),
                 Action::Prepare { ballot, only_adds_data } => {
                     return Some(ReplicaRequest::Prepare { ballot, only_adds_data });
                 }

@@ -11,6 +11,7 @@ use crate::base::condition::record::{Record, RecordState, record_key};
 use crate::base::history::{NEVER, PastView, Selection};
 use crate::base::limits::{MGET_BYTES_MAX, SCAN_BUFFER_BYTES};
 use crate::base::record::OwnedEntry;
+use crate::base::record::is_receipt_key;
 use crate::base::row_meta::TransactionId;
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
@@ -142,8 +143,8 @@ impl PastReader<'_> {
             return Ok(Some(new_row.to_owned()));
         }
         // The versions in a group's record differ between its transactions, and never within one.
-        let has_written = record.replaced.is_none()
-            && record.locks.iter().filter_map(|lock| lock.new_row).any(|row| row.visible_version() <= at);
+        let mut new_rows = record.locks.iter().filter(|lock| !is_receipt_key(lock.key)).filter_map(|lock| lock.new_row);
+        let has_written = record.replaced.is_none() && new_rows.any(|row| row.visible_version() <= at);
         match lock.new_row {
             // This key has kept the ballot of its lock, so its older value would show half of the transaction.
             Some(new_row) if has_written && !bugs::is_active(Bug::LockBallotAsVersion) => {

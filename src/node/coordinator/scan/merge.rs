@@ -19,7 +19,7 @@ use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::history::{PastView, Selection};
 use crate::base::limits::{JOINED_PAGES_MAX, PUT_BODY_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
-use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
+use crate::base::record::{Entry, RECEIPT_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
@@ -149,8 +149,8 @@ impl ScanMerge {
         mut sources: ScanSources,
         now_ms: u64,
     ) -> ScanMerge {
-        // Every scan ends below the transaction records.
-        let end = [RESERVED_KEY_BYTE];
+        // Every scan ends below the receipts and the transaction records.
+        let end = [RECEIPT_KEY_BYTE];
         if query.to.as_deref().is_none_or(|to| to > &end[..]) {
             query.to = Some(end.into());
         }

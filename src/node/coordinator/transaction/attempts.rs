@@ -8,6 +8,7 @@
 
 pub(super) mod fast;
 pub(super) mod group;
+mod receipts;
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
-use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
+use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, fill_receipt, read_result};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
 use crate::rt::memory_pool::Grant;
@@ -250,13 +251,13 @@ impl<'a> Attempt<'a> {
             registers.lock(
                 &item.key,
                 id,
-                item.adds_data(),
+                item.needs_room(),
                 if item.write.is_some() { needed } else { Needed::Majority },
             )
         };
-        let bytes = |at: &usize| self.transaction.sizes.of(&items[*at].key);
+        let waves = |indexes| self.transaction.sizes.waves(registers, indexes, |at: &usize| &items[*at].key, start);
         let (doubtful, others) = in_order.split_at(in_order.partition_point(|at| is_doubtful[*at]));
-        for wave in registers.sized_waves(doubtful, bytes, start).chain(registers.sized_waves(others, bytes, start)) {
+        for wave in waves(doubtful).chain(waves(others)) {
             // All locks are awaited, because the removal of an intent could overtake one.
             let mut failure = None;
             for (&at, lock) in wave {
@@ -286,7 +287,7 @@ impl<'a> Attempt<'a> {
         let mut moment = Moment { from_ms, to_ms: from_ms };
         let others: Vec<usize> = (0..items.len()).filter(|at| read_once != Some(*at)).collect();
         let peek = |at: &usize| registers.read_directly(&items[*at].key, Command::Peek);
-        let later_waves = registers.sized_waves(&others, |at| sizes.of(&items[*at].key), peek);
+        let later_waves = sizes.waves(registers, &others, |at| &items[*at].key, peek);
         let mut evaluated: Vec<Option<Evaluated>> = items.iter().map(|_| None).collect();
         let mut read_bytes = 0;
         for (&at, read) in registers.waves(read_once.as_slice(), peek).chain(later_waves).flatten() {
@@ -322,10 +323,12 @@ impl<'a> Attempt<'a> {
     /// Gives the writes their version, and decides the transaction.
     async fn commit(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
         let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
-        if !bugs::is_active(Bug::LockBallotAsVersion) {
+        if !self.keeps_ballot(evaluated) && !bugs::is_active(Bug::LockBallotAsVersion) {
             let version = self.registers.commit_versions(self.id.started_ms, seen, 1).await;
             evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
+            self.raise_locks(self.locks.iter().copied(), version).await?;
         }
+        fill_receipt(&self.transaction.items, evaluated);
         let record = Record::new(self.id, RecordState::Committed, self.transaction.locks(&self.locks, evaluated));
         self.decide(record.to_row()).await
     }
@@ -425,7 +428,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Resolves the intents after the commit. Returns the keys that a plain write has overwritten.
+    /// Resolves the intents after the commit. Returns the keys that a plain write has overwritten, perhaps with a lower
+    /// version than the commit's. With a receipt, that has been ruled out before.
     async fn store<'k>(&self, locks: Vec<Lock<'k>>) -> Result<Vec<&'k [u8]>, Stop> {
         debug_assert!(self.to_unlock.is_empty() && !self.may_reuse_record, "no cleanup can undo the commit");
         let registers = self.registers;
@@ -435,7 +439,7 @@ impl<'a> Attempt<'a> {
         }
         let mut intents = Intents::new(self.id, locks, sizes);
         registers.retry(async || intents.resolve(registers, *needed).await).await.map_err(|_| Stop::Unknown)?;
-        Ok(intents.overwritten)
+        Ok(if self.transaction.has_receipts() { Vec::new() } else { intents.overwritten })
     }
 
     /// Removes the intents of an attempt that cannot commit any more. Returns the record key if it may be reused.

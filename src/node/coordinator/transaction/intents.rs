@@ -3,10 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use super::registers::Registers;
+use super::registers::{Operation, Registers};
 use crate::base::condition::proposal::{Command, Needed, Output, TransactionStep};
 use crate::base::condition::record::Lock;
-use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_UNMEASURED_KEYS_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{
+    SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_UNMEASURED_KEYS_MAX, VALUE_BYTES_MAX,
+};
+use crate::base::record::is_receipt_key;
 use crate::base::row_meta::TransactionId;
 use crate::node::shared::failure::Failure;
 
@@ -29,14 +32,15 @@ impl Sizes {
     pub(super) async fn measure(registers: &Registers, locks: &[Lock<'_>]) -> (Sizes, Vec<(usize, Failure)>) {
         let mut sizes = Sizes::default();
         let mut failures = Vec::new();
-        if locks.len() <= TRANSACTION_UNMEASURED_KEYS_MAX {
+        let measured: Vec<usize> = (0..locks.len()).filter(|at| !is_receipt_key(locks[*at].key)).collect();
+        if measured.len() <= TRANSACTION_UNMEASURED_KEYS_MAX {
             return (sizes, failures);
         }
-        let waves = registers.waves(locks, |lock| registers.propose(lock.key, Command::Measure, Needed::Majority));
-        for (at, (lock, operation)) in waves.flatten().enumerate() {
+        let measure = |at: &usize| registers.propose(locks[*at].key, Command::Measure, Needed::Majority);
+        for (&at, operation) in registers.waves(&measured, measure).flatten() {
             match operation.verdict().await.map(|verdict| verdict.result) {
                 Ok(Ok(Output::Integer(bytes))) if bytes > SMALL_REQUEST_BYTES_MAX as i64 => {
-                    sizes.0.insert(lock.key.into(), VALUE_BYTES_MAX.min(bytes as usize));
+                    sizes.0.insert(locks[at].key.into(), VALUE_BYTES_MAX.min(bytes as usize));
                 }
                 Ok(_) => {}
                 Err(failure) => failures.push((at, failure)),
@@ -52,6 +56,28 @@ impl Sizes {
 
     pub(super) fn total(&self) -> usize {
         self.0.values().sum()
+    }
+
+    /// Like [`Registers::waves`], but a wave also ends before the values under its keys are too long together. Receipts
+    /// do not count as keys, so that a group needs only one wave.
+    pub(super) fn waves<'a, 'k, 'r, T>(
+        &self,
+        registers: &Registers,
+        mut items: &'a [T],
+        key_of: impl Fn(&T) -> &'k [u8],
+        start: impl Fn(&'a T) -> Operation<'r>,
+    ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
+        std::iter::from_fn(move || {
+            let mut keys = 0;
+            let mut bytes = 0;
+            let fitting = items.iter().map(&key_of).take_while(|key| {
+                keys += usize::from(!is_receipt_key(key));
+                bytes += self.of(key);
+                keys <= registers.tunables.transaction_keys_in_flight_max && bytes <= TRANSACTION_BYTES_IN_FLIGHT_MAX
+            });
+            let wave = items.split_off(..fitting.count().max(1))?;
+            Some(wave.iter().map(|item| (item, start(item))).collect())
+        })
     }
 }
 
@@ -70,7 +96,7 @@ impl<'a, 's> Intents<'a, 's> {
             registers.propose(lock.key, Command::Step(step, self.id), needed)
         };
         let mut result = Ok(());
-        for wave in registers.sized_waves(&std::mem::take(&mut self.remaining), |lock| self.sizes.of(lock.key), start) {
+        for wave in self.sizes.waves(registers, &std::mem::take(&mut self.remaining), |lock| lock.key, start) {
             for (lock, operation) in wave {
                 match operation.verdict().await {
                     Ok(verdict) if verdict.result == Ok(Output::OVERWRITTEN) => self.overwritten.push(lock.key),

@@ -3,6 +3,7 @@
 //! - `attempts` takes a client's transaction through the protocol, and `retries` repeats that after conflicts.
 //! - `popular` finds the keys that many transactions write, and `queues` lets those commit in groups.
 //!   `group_wait` tells overload control how long those take.
+//! - `once` runs a request with an `Idempotency-Key` as transactions with a receipt.
 //! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
 //! - `registers` gives access to keys and records, and `intents` to many locked keys.
@@ -17,6 +18,7 @@ mod fast_commit;
 mod fast_steps;
 mod group_wait;
 mod intents;
+pub(super) mod once;
 mod popular;
 mod queues;
 mod record_pool;
@@ -31,6 +33,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use self::group_wait::GroupWaits;
+use self::once::{Once, OnceRequest};
 use self::popular::PopularKeys;
 use self::queues::{Queue, QueueId};
 use self::record_pool::RecordPool;
@@ -44,7 +47,7 @@ use crate::base::condition::proposal::{Command, TransactionStep};
 use crate::base::condition::transaction::TransactionResult;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{RESERVED_TRANSACTIONS_PER_CORE, RESERVED_TRANSACTIONS_PER_TOKEN, TRANSACTIONS_PER_CORE_MAX};
-use crate::base::record::OwnedEntry;
+use crate::base::record::{OwnedEntry, is_receipt_key};
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::cluster::transaction::group::may_merge;
@@ -128,23 +131,44 @@ impl Coordinator {
         request_id: RequestId,
         tenant: Tenant,
         request: TransactionRequest,
+        once: Option<Once>,
     ) {
         if !self.transactions.quota.admits(tenant) {
             return core.outbox.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
         self.transactions.quota.acquire(tenant);
+        let done = move |coordinator: &mut Coordinator, core: &mut Core, result: Result<TransactionResult, Failure>| {
+            coordinator.transactions.quota.release(tenant);
+            core.outbox.outcomes.push((request_id, result.map_or_else(Outcome::Failed, Outcome::Transaction)));
+        };
+        let Some(once) = once else {
+            return self.route_transaction(core, request, done);
+        };
+        core.announce_receipts();
+        let skew_ms = core.shards.skew_ms.unwrap_or(0);
+        let work = async move |registers: &Registers| OnceRequest { registers, request, once, skew_ms }.run().await;
+        self.transactions.registers.spawn(work, done);
+    }
+
+    /// Runs a transaction alone or in the queue for its popular keys, and then `done` with its result.
+    fn route_transaction(
+        &mut self,
+        core: &mut Core,
+        request: TransactionRequest,
+        done: impl FnOnce(&mut Coordinator, &mut Core, Result<TransactionResult, Failure>) + 'static,
+    ) {
         let items = &request.items;
         let merges = may_merge(items);
-        let written = items.iter().filter(|item| merges && item.write.is_some()).map(|item| &item.key);
+        let written = items.iter().filter(|item| merges && item.write.is_some() && !item.is_receipt());
+        let written = written.map(|item| &item.key);
         let keys: Vec<u64> = written.clone().map(|key| KeyHash::of(key).fingerprint()).collect();
         let lead = self.transactions.registers.tunables.popular_key_lead;
         let popular = self.transactions.popular.add_writer(&keys, lead, core.shards.rt.now());
         let first_popular = written.zip(&keys).find(|(_, fingerprint)| popular.first() == Some(fingerprint));
         let owner = first_popular.map(|(key, _)| owner_of(core, key));
         let done = move |coordinator: &mut Coordinator, core: &mut Core, result: Result<TransactionResult, Failure>| {
-            coordinator.transactions.quota.release(tenant);
             coordinator.transactions.popular.remove_writer(&keys);
-            core.outbox.outcomes.push((request_id, result.map_or_else(Outcome::Failed, Outcome::Transaction)));
+            done(coordinator, core, result);
         };
         let Some(owner) = owner else {
             return self.run_alone(core, Transaction::new(core, request), done);
@@ -194,7 +218,8 @@ impl Coordinator {
         let Command::Step(step, id) = &request.proposal.command else {
             return;
         };
-        if request.forwarded_by.is_some() || owner_of(core, &request.key) != core.shards.rt.core() {
+        let is_ignored = is_receipt_key(&request.key) || matches!(step, TransactionStep::Raise(_));
+        if is_ignored || request.forwarded_by.is_some() || owner_of(core, &request.key) != core.shards.rt.core() {
             return;
         }
         let key = KeyHash::of(&request.key).fingerprint();

@@ -65,9 +65,12 @@ impl Finisher {
 impl Transactions {
     /// Looks for idle records, if that is due.
     #[inline]
-    pub(in crate::node::coordinator) fn poll(&mut self, core: &Core, now: Instant) {
+    pub(in crate::node::coordinator) fn poll(&mut self, core: &mut Core, now: Instant) {
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
+            if core.shards.open().any(|(_, store)| store.has_receipts()) {
+                core.announce_receipts();
+            }
             self.sweep_records(core);
         }
     }
@@ -224,7 +227,7 @@ async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lo
     let mut result = Ok(());
     // A key that is unavailable must not keep the others locked.
     let (sizes, _) = Sizes::measure(registers, locks).await;
-    for wave in registers.sized_waves(locks, |lock| sizes.of(lock.key), |lock| registers.peek(lock.key)) {
+    for wave in sizes.waves(registers, locks, |lock| lock.key, |lock| registers.peek(lock.key)) {
         for (lock, read) in wave {
             match read.await {
                 Ok(Some(row)) if row.as_entry().intent() == Some(id) => remaining.push(*lock),

@@ -14,7 +14,7 @@ use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionSte
 use crate::base::condition::record::record_key;
 use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
-use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
+use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
@@ -286,25 +286,8 @@ impl Registers {
         items: &'a [T],
         start: impl Fn(&'a T) -> Operation<'r>,
     ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
-        self.sized_waves(items, |_| 0, start)
-    }
-
-    /// Like [`Registers::waves`], but a wave also ends before its items have too many `bytes`.
-    pub(super) fn sized_waves<'a, 'r, T>(
-        &self,
-        mut items: &'a [T],
-        bytes: impl Fn(&T) -> usize,
-        start: impl Fn(&'a T) -> Operation<'r>,
-    ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
-        std::iter::from_fn(move || {
-            let mut total = 0;
-            let fitting = items.iter().take(self.tunables.transaction_keys_in_flight_max).take_while(|item| {
-                total += bytes(item);
-                total <= TRANSACTION_BYTES_IN_FLIGHT_MAX
-            });
-            let wave = items.split_off(..fitting.count().max(1))?;
-            Some(wave.iter().map(|item| (item, start(item))).collect())
-        })
+        let waves = items.chunks(self.tunables.transaction_keys_in_flight_max);
+        waves.map(move |wave| wave.iter().map(|item| (item, start(item))).collect())
     }
 }
 

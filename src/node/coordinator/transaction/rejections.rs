@@ -20,8 +20,9 @@ pub(super) async fn list(
     let mut bytes_left = TRANSACTION_REJECTION_BYTES_MAX;
     let mut describe = |index, found| describe_rejected(items, index, found, &mut bytes_left);
     let mut rejected = vec![describe(cause, found)];
-    let others: Vec<usize> = (0..items.len()).filter(|at| *at != cause && items[*at].may_be_rejected()).collect();
-    for wave in registers.sized_waves(&others, |at| sizes.of(&items[*at].key), |at| registers.peek(&items[*at].key)) {
+    let is_listed = |at: &usize| *at != cause && items[*at].may_be_rejected() && !items[*at].is_receipt();
+    let others: Vec<usize> = (0..items.len()).filter(is_listed).collect();
+    for wave in sizes.waves(registers, &others, |at| &items[*at].key, |at| registers.peek(&items[*at].key)) {
         for (&at, read) in wave {
             let item = &items[at];
             let row = read.await?;

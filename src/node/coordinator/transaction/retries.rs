@@ -198,7 +198,8 @@ impl Transaction {
             Err(Stop::Rejected { item, why, found }) => {
                 let listing =
                     rejections::list(registers, &self.items, (item, found), &self.sizes, self.now_ms(registers));
-                let all = if self.lists_rejections { listing.await.unwrap_or_default() } else { Vec::new() };
+                let is_listed = self.lists_rejections && !self.items[item].is_receipt();
+                let all = if is_listed { listing.await.unwrap_or_default() } else { Vec::new() };
                 Ok(Err(Declined::Rejected { item, why, all }))
             }
             Err(Stop::Declined(why)) => Ok(Err(why)),
@@ -356,6 +357,11 @@ impl Transaction {
         self.items.iter().all(|item| item.write.is_none())
     }
 
+    pub(super) fn has_receipts(&self) -> bool {
+        self.items.iter().any(Item::is_receipt)
+    }
+
+    /// True if a full disk accepts the transaction, because it writes only deletions, renewals and receipts.
     pub(super) fn only_deletes(&self) -> bool {
         !self.only_reads() && !self.items.iter().any(Item::adds_data)
     }

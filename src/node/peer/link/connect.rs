@@ -186,6 +186,10 @@ impl Peers {
             self.on_mismatch(net, link_id, why);
             return None;
         }
+        if let Err(why) = self.check_knows_receipts(&answer.hello) {
+            self.on_mismatch(net, link_id, why);
+            return None;
+        }
         if answer.hello.epoch != self.member_table.epoch.number {
             self.newest_epoch_seen = self.newest_epoch_seen.max(answer.hello.epoch);
             self.epoch_mismatch.push(name);
@@ -279,6 +283,7 @@ impl Peers {
             self.close_connection(net, link_id.node, token);
         }
         self.detector.on(now, link_id.node, standing::Event::Heard);
+        self.releases.are_upgraded = self.all_know_receipts();
         LinkId { core: to as u16, ..link_id }
     }
 

@@ -6,5 +6,6 @@ mod connect;
 mod epoch_change;
 mod peer_status;
 pub(in crate::node) mod peers;
+pub(crate) mod releases;
 mod secrets;
 pub(in crate::node) mod state;

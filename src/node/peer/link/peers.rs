@@ -28,6 +28,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::LocalIdentity;
+use super::releases::Releases;
 use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, measured_by};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::PlacementHash;
@@ -88,6 +89,7 @@ pub(crate) struct Peers {
     pub epoch_mismatch: Vec<String>,
     /// The latest generation that each member has reported, by its data directory (`peer::rollback_guard`).
     pub generations: BTreeMap<String, Generation>,
+    pub releases: Releases,
     pub(in crate::node::peer) identity: LocalIdentity,
     /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
     /// replica.
@@ -161,6 +163,7 @@ impl Peers {
             newest_epoch_seen: 0,
             epoch_mismatch: Vec::new(),
             generations: BTreeMap::new(),
+            releases: Releases::default(),
             peers: (0..members).map(|at| Peer::new(at, now)).collect(),
             config: Rc::clone(config),
             secrets: config.secrets.as_ref().map(Latest::get),

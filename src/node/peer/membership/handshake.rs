@@ -35,6 +35,7 @@ impl Membership {
             request.map_err(|bad| HandshakeRejection::Mismatch(bad.to_string().into()))?;
         // This check comes first, because a refusal of its identity or its topology could stop an old node serving.
         theirs.check_version().map_err(|why| self.reject_handshake(theirs.from, why))?;
+        peers.check_knows_receipts(&theirs).map_err(|why| self.reject_handshake(theirs.from, why))?;
         let identity = &peers.identity;
         let core = if purpose == Purpose::Rpc { 0 } else { theirs.core % identity.cores };
         let mut mine = peers.hello(theirs.from, core, self.rt.entropy());

@@ -159,7 +159,7 @@ fn a_holder_learns_that_its_lock_has_lapsed() {
         cluster.wait_ms(2_000);
         let body = format!(r#"{{"key":"k","value":"me","if":"present,{held}"}}"#);
         cluster.expect(node, "POST /put", &body, "412");
-        cluster.expect(node, &renew, "", "404");
+        cluster.expect(node, &format!("POST /expire?key=k&ttl=2&if=present,{held} | Idempotency-Key: 2"), "", "404");
         cluster.expect(node, &format!("PUT /kv/k?if=present,{held}"), "me", "412");
         cluster.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "412");
         let held = cluster.expect(node, &format!("PUT /kv/k?if={held}"), "me", "200 OK");
@@ -261,7 +261,7 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ("POST /incr?key=k&if=absent", "", "400 an increment takes only if=present"),
         ("POST /incr?key=k&w=2", "", "400"),
         ("POST /incr?key=k", "5", "400 this request takes no body"),
-        ("POST /incr?key=k | Idempotency-Key: 1", "", "400 an increment takes no"),
+        ("POST /incr?key=k | X-KV-Until: 1", "", "400 X-KV-Until needs an Idempotency-Key"),
         ("POST /incr?key=k | If-Match: *", "", "400 If-Match"),
         ("GET /incr?key=k", "", "405"),
     ] {

@@ -34,6 +34,7 @@ mod monitoring;
 mod old_members;
 mod prefix_rules;
 mod ranges;
+mod receipts;
 mod repair;
 mod replication;
 mod rollback;

@@ -19,7 +19,7 @@ pub(super) struct OpenRequest<'t> {
     cluster: &'t TestCluster,
     client: Client,
     input: Vec<u8>,
-    next: String,
+    pub(super) next: String,
     version: String,
     /// The reason of the last `begin`.
     reason: Option<String>,

@@ -174,7 +174,7 @@ fn an_invalid_request_is_refused_with_its_cause() {
         (post("/txn?w=1", &beside(r#""consistency":"all""#)), "400 the query and the body ask"),
         (post("/txn?consistency=local_quorum", body), "400 a conditional write needs a majority"),
         (post("/txn?ttl=5", body), "400 unknown parameter ttl"),
-        (with("Idempotency-Key: k"), "400 a transaction takes no Idempotency-Key"),
+        (with("X-KV-Until: 5"), "400 X-KV-Until needs an Idempotency-Key"),
         (with("If-None-Match: *"), "400 If-Match and If-None-Match hold only"),
         (with("X-KV-After: 0000000000010000.00000000"), "400 X-KV-After is for"),
         (reads(TRANSACTION_ITEMS_MAX + 1), "413 a transaction has at most 256 items"),

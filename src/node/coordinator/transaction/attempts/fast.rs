@@ -19,7 +19,7 @@ use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::Moment;
 use crate::cluster::transaction::group::is_small;
-use crate::cluster::transaction::items::{Evaluated, Expected};
+use crate::cluster::transaction::items::{Evaluated, Expected, fill_receipt};
 use crate::cluster::transaction::step;
 use crate::node::coordinator::transaction::fast_commit::PendingRecord;
 use crate::node::messages::mesh::{FastStep, ValidatedKey};
@@ -56,6 +56,7 @@ impl Attempt<'_> {
             }
         }
         if self.evaluate_rows(&rows).is_none() {
+            self.reject_by_read(&rows).await?;
             return Ok(None);
         }
         let seen = rows.iter().map(version_of).fold(self.record.newest, Version::max);
@@ -107,7 +108,7 @@ impl Attempt<'_> {
                 operations.push(registers.read_directly(&item.key, Command::Peek));
                 continue;
             }
-            let adds_data = item.adds_data();
+            let adds_data = item.needs_room();
             let over = version_of(row);
             let current = CurrentRow::of(row.as_ref(), 0);
             let locked = step::new_row(&TransactionStep::Lock { adds_data }, self.id, &current, version);
@@ -157,9 +158,13 @@ impl Attempt<'_> {
         let moment = Moment { from_ms: now_ms, to_ms: now_ms };
         let evaluate = |(at, (item, row)): (usize, (&Item, &Option<OwnedEntry>))| {
             let current = row.as_ref().is_none_or(is_small).then(|| CurrentRow::of(row.as_ref(), now_ms))?;
-            evaluate_at(at, item, &current, moment).ok()
+            let evaluated = evaluate_at(at, item, &current, moment).ok()?;
+            (evaluated.new_row.is_some() == item.write.is_some()).then_some(evaluated)
         };
-        self.transaction.items.iter().zip(rows).enumerate().map(evaluate).collect()
+        let items = &self.transaction.items;
+        let mut evaluated = items.iter().zip(rows).enumerate().map(evaluate).collect::<Option<Vec<_>>>()?;
+        fill_receipt(items, &mut evaluated);
+        Some(evaluated)
     }
 
     /// Has this replica and one peer validate the rows, and commits. Returns false if no replica has got the commit.

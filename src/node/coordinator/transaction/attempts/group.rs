@@ -77,7 +77,8 @@ impl Attempt<'_> {
         let now_ms = self.transaction.now_ms(registers);
         let indexes: Vec<usize> = (0..items.len()).filter(|at| !self.failed_items.contains(at)).collect();
         let mut rows = Vec::new();
-        for wave in registers.waves(&indexes, |at| registers.read_directly(&items[*at].key, Command::Peek)) {
+        let peek = |at: &usize| registers.read_directly(&items[*at].key, Command::Peek);
+        for wave in self.transaction.sizes.waves(registers, &indexes, |at| &items[*at].key, peek) {
             for (&at, read) in wave {
                 let row = read.await.inspect_err(|_| self.failed_items.push(at))?;
                 let is_lock_ignored = items[at].write.is_some() && bugs::is_active(Bug::GroupIgnoresLostIntent);
@@ -111,7 +112,8 @@ impl Attempt<'_> {
             let later = if bugs::is_active(Bug::GroupSharesVersion) { 0 } else { later };
             turns.push(group.take_turn(items, Version { hlc: last.hlc - later, ..last }));
         }
-        let committed = if group.accepted() > 0 { self.commit_group(&group, &keys).await } else { Ok(Vec::new()) };
+        let committed =
+            if group.accepted() > 0 { self.commit_group(&group, &keys, last).await } else { Ok(Vec::new()) };
         let if_skipped = self.fates_after(&CONFLICT, members);
         let is_aborted = matches!(committed, Err(Stop::Retry(Failure::Contended)));
         let fate = |((items, turn), if_skipped): ((&&[Item], Option<TransactionResult>), Fate)| match turn {
@@ -124,8 +126,16 @@ impl Attempt<'_> {
         members.iter().zip(turns).zip(if_skipped).map(fate).collect()
     }
 
-    /// Commits and applies the group's writes. Returns the keys that a plain write has overwritten meanwhile.
-    async fn commit_group<'g>(&mut self, group: &'g Group<'_>, keys: &'g [Box<[u8]>]) -> Result<Vec<&'g [u8]>, Stop> {
+    /// Commits and applies the group's writes, whose highest version is `last`. Returns the keys that a plain write has
+    /// overwritten meanwhile.
+    async fn commit_group<'g>(
+        &mut self,
+        group: &'g Group<'_>,
+        keys: &'g [Box<[u8]>],
+        last: Version,
+    ) -> Result<Vec<&'g [u8]>, Stop> {
+        let is_intact = |at: &usize| !self.failed_items.contains(at);
+        self.raise_locks(self.locks.iter().copied().filter(is_intact), last).await?;
         let record = group.record(self.id, self.locks.iter().map(|at| &*keys[*at]));
         self.decide(record.to_row()).await?;
         if group.accepted() > 1 {

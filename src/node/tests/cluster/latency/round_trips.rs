@@ -76,6 +76,21 @@ fn requests_take_the_documented_round_trips() {
 }
 
 #[test]
+fn a_write_with_an_idempotency_key_and_its_repeat_take_two_round_trips() {
+    let cluster = distant_cluster(SHARDS, |_| {});
+    open_all_links(&cluster);
+    let increment = |number: u16| {
+        post(&format!("/incr?key=n{number}"), "").replacen("\r\n", &format!("\r\nIdempotency-Key: {number}\r\n"), 1)
+    };
+    let mut counted = Vec::new();
+    for number in 0..30 {
+        counted.push([(); 2].map(|()| round_trips_at(&cluster, number / 10, &increment(number), "200 1").round()));
+    }
+    // A shard may decline its first fast round, and a core that has been idle first reads its record.
+    assert!(counted.iter().filter(|counted| **counted == [2.0, 2.0]).count() >= 20, "{counted:?}");
+}
+
+#[test]
 fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
     let scene = Scene::of(distant_cluster(SHARDS, |_| {}));
     open_all_links(&scene.cluster);

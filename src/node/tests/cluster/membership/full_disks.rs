@@ -217,6 +217,49 @@ fn full_disks_renew_a_lock_but_store_no_other_value() {
 }
 
 #[test]
+fn full_disks_keep_the_receipts_of_deletions_and_give_stored_answers() {
+    for (cluster, full) in [(standalone(), A..=A), (with_full_members(0, &[]), A..=C)] {
+        let increment = "POST /incr?key=n | Idempotency-Key: a";
+        cluster.expect(A, increment, "", "200 1");
+        cluster.expect(A, "PUT /kv/k", "v", "200");
+        full.for_each(|node| cluster.make_full(node));
+        cluster.expect(A, increment, "", "200 1");
+        cluster.expect(A, "POST /incr?key=n | Idempotency-Key: b", "", "507");
+        let transaction = r#"{"items":[{"key":"n","if":"present","delete":true},{"key":"k"}]}"#;
+        for (key, line, body, status) in [
+            ("c", "DELETE /kv/k?if=absent", "", "412"),
+            ("d", "DELETE /kv/k?if=present", "", "200"),
+            ("e", "POST /txn", transaction, "200"),
+        ] {
+            let line = format!("{line} | {}", cluster.once(key, SETTLE_TIME));
+            let first = cluster.send_line(A, &line, body);
+            assert!(first.0.starts_with(status), "{line}: {first:?}");
+            assert_eq!(cluster.send_line(A, &line, body), first);
+        }
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn a_full_disk_deletes_without_a_receipt_once_those_have_used_up_their_space() {
+    let cluster = with_full_members(0, &[]);
+    cluster.expect(A, "PUT /kv/read", &"v".repeat(16 << 10), "200");
+    (A..=C).for_each(|node| cluster.make_full(node));
+    // All receipts lie in the shard of `k`, which is the lowest written key.
+    let has_receipt = |number: &usize| {
+        let line = format!("POST /txn | Idempotency-Key: {number}");
+        let send = || cluster.send_line(A, &line, r#"{"items":[{"key":"read"},{"key":"k","delete":true}]}"#).0;
+        let answers = [send(), send()];
+        assert!(answers.iter().all(|answer| answer.starts_with("200 ")), "{number}: {:.200}", answers[1]);
+        answers[0] == answers[1]
+    };
+    let receipts = (0..200).take_while(has_receipt).count();
+    assert!((1..200).contains(&receipts), "{receipts}");
+    cluster.expect(A, &format!("DELETE /kv/k?if=present | {}", cluster.once("a", SETTLE_TIME)), "", "412");
+    cluster.expect(A, &format!("DELETE /kv/k | {}", cluster.once("b", SETTLE_TIME)), "", "200");
+}
+
+#[test]
 fn writes_that_a_full_member_has_missed_do_not_hold_up_the_first_change() {
     let mut cluster = three_members(0);
     cluster.adjust = Box::new(|config| config.tunables.hint_bytes_per_member_max = 1);

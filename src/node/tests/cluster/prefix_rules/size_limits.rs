@@ -56,6 +56,25 @@ fn nested_limits_all_apply_until_there_is_room() {
 }
 
 #[test]
+fn a_limit_counts_no_receipt_and_hides_no_stored_answer() {
+    let (cluster, _) = start(3, limits(&[("a/", 10)]));
+    let put =
+        |condition: &str, key: u8| format!("PUT /kv/a/k?if={condition} | {}", cluster.once(&key.to_string(), 9 * LAG));
+    let first = put("absent", 1);
+    let version = cluster.expect(A, &first, "1234567890", "200");
+    cluster.world.run_for(LAG);
+    assert_eq!(cluster.used(A, "a/"), 13);
+    assert_eq!(cluster.expect(B, &first, "1234567890", "200"), version);
+    cluster.expect(A, &put("any", 2), "1", "507 the prefix");
+    cluster.expect(A, "POST /txn | Idempotency-Key: 3", r#"{"items":[{"key":"a/n","by":1}]}"#, "507 the prefix");
+    cluster.expect(A, &put(&version, 4), "12345678901", "507 the prefix");
+    let shrink = put(&version, 5);
+    let shrunk = cluster.expect(A, &shrink, "123456789", "200");
+    assert_eq!(cluster.expect(B, &shrink, "123456789", "200"), shrunk);
+    assert_eq!(cluster.expect(A, &put(&version, 6), "1", "412"), shrunk);
+}
+
+#[test]
 #[ignore = "long run"]
 fn each_row_counts_once_while_a_member_goes_down_and_restarts() {
     for replication_factor in 1..=3 {
