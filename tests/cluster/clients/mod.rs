@@ -1,23 +1,21 @@
 //! The clients in `clients`. `shared.py` has the scenarios that all must pass, and each has further tests of its own.
 
 mod go;
+mod node;
+mod python;
 
 use std::path::Path;
 use std::process::Command;
 
 use super::applications::{has_python, run_with_faults};
-use crate::node::real_clients::{is_installed, runs};
-use crate::process::{Node, Run, output, scratch};
-use crate::test_ca::{Authority, replace};
+use crate::node::real_clients::is_installed;
+use crate::process::{Node, Run, scratch};
+use crate::test_ca::Authority;
 use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, peer_list};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const RUST_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/rust-client");
 const TOKEN: &str = "the-token-of-these-tests";
-
-fn has_node() -> bool {
-    is_installed("Node.js 26", runs("node", &["-e", "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)"]))
-}
 
 /// Returns a command that runs a script of this folder.
 fn script(program: &str, name: &str) -> Command {
@@ -46,7 +44,7 @@ fn run_scenarios(group: &str, languages: &[&str], more_settings: &[(&str, &str)]
     let go_driver = dir.path().join("go-driver");
     let has_go = languages.contains(&"go") && go::build_driver(&go_driver);
     let is_available = |language: &&str| match *language {
-        "node" => has_node(),
+        "node" => node::has_node(),
         "go" => has_go,
         _ => true,
     };
@@ -141,27 +139,6 @@ fn the_rust_examples_place_an_order_once_and_elect_a_leader() {
     run_with_faults(&mut python, &mut nodes);
 }
 
-#[test]
-fn the_python_client_takes_pythons_types_signals_and_forks() {
-    if !has_python() {
-        return;
-    }
-    let dir = scratch();
-    let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);
-    output(script("python3", "only_python.py").env("NODE", peer_list(&[node.port]))).exits(0);
-}
-
-#[test]
-fn the_node_client_merges_gets_and_limits_its_load() {
-    if !has_node() {
-        return;
-    }
-    let dir = scratch();
-    replace(&dir.path().join("tokens"), format!("{TOKEN} prefix=own/\n"));
-    let node = Node::start(dir.path(), &[("CLIENT_TOKEN_FILE", "tokens")], &["-cores", "1"]);
-    output(script("node", "only_node.mjs").env("NODE", peer_list(&[node.port]))).exits(0);
-}
-
 /// Returns the example in the README of a client, with `node` in place of each of its nodes.
 fn example(client: &str, language: &str, node: &Node) -> String {
     example_in(&format!("clients/{client}/README.md"), language, node)
@@ -174,41 +151,6 @@ fn example_in(page: &str, language: &str, node: &Node) -> String {
     let (source, _) = rest.split_once("```").expect("its end");
     let port = format!(":{}", node.port);
     source.replace(":8081", &port).replace(":8082", &port).replace(":8083", &port)
-}
-
-#[test]
-fn the_example_of_the_python_client_runs() {
-    if !has_python() {
-        return;
-    }
-    let dir = scratch();
-    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let mut python = Command::new("python3");
-    python.current_dir(format!("{ROOT}/clients/python")).args(["-B", "-c", &example("python", "python", &node)]);
-    assert_eq!(output(&mut python).exits(0).out(), "Alice\n1\nuser:1\n");
-}
-
-#[test]
-#[ignore = "long run"]
-fn a_new_project_compiles_and_runs_the_example_of_the_packed_node_client() {
-    let tsc = format!("{ROOT}/target/lint-node/node_modules/.bin/tsc");
-    if !has_node() || !is_installed("npm", runs("npm", &["-v"])) || !is_installed(&tsc, runs(&tsc, &["-v"])) {
-        return;
-    }
-    let dir = scratch();
-    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let in_project = |program: &str| {
-        let mut command = Command::new(program);
-        command.current_dir(dir.path()).env("npm_config_cache", dir.path().join("cache"));
-        command.env("npm_config_offline", "true").env("npm_config_update_notifier", "false");
-        command
-    };
-    std::fs::write(dir.path().join("package.json"), r#"{"type":"module"}"#).expect("a scratch file");
-    std::fs::write(dir.path().join("example.ts"), example("node", "ts", &node)).expect("a scratch file");
-    let archive = output(in_project("npm").arg("pack").arg(format!("{ROOT}/clients/node"))).exits(0).out();
-    in_project("npm").run(&format!("install ./{}", archive.trim())).exits(0);
-    in_project(&tsc).run("--strict --module nodenext example.ts").exits(0);
-    assert_eq!(in_project("node").run("example.js").exits(0).out(), "Alice\n1n\nuser:1\n");
 }
 
 /// Cargo fetches the last commit, so this does not see uncommitted changes of the client.
