@@ -38,7 +38,7 @@ type cluster struct {
 	rebalancedAt time.Time
 	// open is the context that the next close cancels.
 	open       context.Context
-	cancelOpen context.CancelFunc
+	cancelOpen context.CancelCauseFunc
 }
 
 func newCluster(config Config) (*cluster, error) {
@@ -53,7 +53,7 @@ func newCluster(config Config) (*cluster, error) {
 	c := &cluster{config: config, header: header, queues: newQueues(), rebalancedAt: now()}
 	c.pool.lookup = net.DefaultResolver.LookupHost
 	c.turns.byKey = map[string]*turn{}
-	c.open, c.cancelOpen = context.WithCancel(context.Background())
+	c.open, c.cancelOpen = context.WithCancelCause(context.Background())
 	return c, c.setNodes(config.Nodes)
 }
 
@@ -214,8 +214,8 @@ func (c *cluster) untilClosed() context.Context {
 func (c *cluster) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cancelOpen()
-	c.open, c.cancelOpen = context.WithCancel(context.Background())
+	c.cancelOpen(ErrClosed)
+	c.open, c.cancelOpen = context.WithCancelCause(context.Background())
 	c.pool.close()
 }
 

@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"net"
@@ -13,15 +14,21 @@ import (
 
 // A tlsStub counts its connections. Each handshake is announced in hellos, and then waits until proceed is closed.
 type tlsStub struct {
-	hellos, proceed      chan struct{}
+	hellos, proceed chan struct{}
+	// held announces each request for the key "held", which gets no answer.
+	held                 chan struct{}
 	connections, resumed atomic.Int32
 }
 
 func clientOfTLSStub(t *testing.T) (*Client, *tlsStub) {
-	stub := &tlsStub{hellos: make(chan struct{}, 100), proceed: make(chan struct{})}
+	stub := &tlsStub{hellos: make(chan struct{}, 100), proceed: make(chan struct{}), held: make(chan struct{}, 100)}
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.TLS.DidResume {
 			stub.resumed.Add(1)
+		}
+		if r.URL.Query().Get("key") == "held" {
+			stub.held <- struct{}{}
+			hang(r)
 		}
 	}))
 	server.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -56,6 +63,54 @@ func TestAHandshakeOutlivesItsCallers(t *testing.T) {
 	wantError(t, kv.Delete(ctx, "a"))
 	if count := stub.connections.Load(); count != 1 {
 		t.Fatalf("%d connections were opened", count)
+	}
+}
+
+func TestCallersWithTimeForAHandshakeOrARequestButNotBothGetAConnection(t *testing.T) {
+	kv, stub := clientOfTLSStub(t)
+	call := func() (leave func()) {
+		impatient, cancel := context.WithCancel(ctx)
+		result := inBackground(t, func(context.Context) error { return kv.Delete(impatient, "held") })
+		return func() {
+			await(t, stub.held)
+			cancel()
+			wantError(t, await(t, result), ErrUnknownOutcome)
+		}
+	}
+	leave := call()
+	await(t, stub.hellos)
+	stub.proceed <- struct{}{}
+	leave()
+	await(t, stub.hellos)
+
+	// The next call begins during the handshake of the spare connection, and must not use that up.
+	leave = call()
+	await(t, stub.hellos)
+	close(stub.proceed)
+	leave()
+	eventually(t, func() bool { return idleConnections(kv) > 0 })
+}
+
+func TestANameWhoseLookupHangsHoldsUpNoCall(t *testing.T) {
+	t.Parallel()
+	for name, call := range map[string]func(context.Context, *Client) error{
+		"read":  func(ctx context.Context, kv *Client) error { return errorOf(kv.Get(ctx, "a")) },
+		"write": func(ctx context.Context, kv *Client) error { return kv.Delete(ctx, "a") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			kv, fakes := clientOfFakes(t, 2)
+			fakes[0].node.address = "hangs.invalid:1"
+			kv.cluster.pool.lookup = func(ctx context.Context, host string) ([]string, error) {
+				if host == "hangs.invalid" {
+					<-ctx.Done()
+				}
+				return []string{host}, ctx.Err()
+			}
+			wantSuccess(t, func(ctx context.Context) error { return call(ctx, kv) })
+
+			wantError(t, kv.SetNodes([]string{"hangs.invalid:1"}))
+			wantError(t, call(ctx, kv.WithTimeout(time.Millisecond).WithRetryFor(0)), ErrUnavailable, errTimeout)
+		})
 	}
 }
 

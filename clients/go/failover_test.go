@@ -182,11 +182,49 @@ func TestAReadWhoseBodyStallsIsHedged(t *testing.T) {
 			hang(r)
 		}
 	})
-	kv := clientOfStub(t, handler).WithTimeout(Forever)
-	second := httptest.NewServer(handler)
-	t.Cleanup(second.Close)
-	wantError(t, kv.SetNodes([]string{kv.cluster.bestNode().host, second.URL}))
+	kv := clientOfPair(t, handler, handler)
 	wantSuccess(t, func(ctx context.Context) error { return errorOf(kv.Get(ctx, "a")) })
+}
+
+// clientOfPair returns a client that asks the first handler, and hedges at the second.
+func clientOfPair(t *testing.T, first, second http.HandlerFunc) *Client {
+	kv := clientOfStub(t, first).WithTimeout(Forever)
+	kv.cluster.rebalancedAt = now().Add(Forever / 2)
+	server := httptest.NewServer(second)
+	t.Cleanup(server.Close)
+	wantError(t, kv.SetNodes([]string{kv.cluster.bestNode().host, server.URL}))
+	return kv
+}
+
+func TestAFailureDoesNotWinAHedge(t *testing.T) {
+	t.Parallel()
+	for status, body := range map[int]string{
+		http.StatusNotFound:           "no such route",
+		http.StatusUnauthorized:       `{"error":"wrong_token"}`,
+		http.StatusServiceUnavailable: `{"error":"overloaded"}`,
+	} {
+		proceed := make(chan struct{})
+		kv := clientOfPair(t, func(w http.ResponseWriter, r *http.Request) {
+			select {
+			case <-proceed:
+				w.Header().Set("X-KV-Version", "1")
+			case <-r.Context().Done():
+			}
+		}, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, status) })
+		result := inBackground(t, func(ctx context.Context) error { return errorOf(kv.WithRetryFor(0).Get(ctx, "a")) })
+		eventually(t, func() bool { return len(result) > 0 || !kv.cluster.allNodes()[1].health().failedAt.IsZero() })
+		close(proceed)
+		wantError(t, await(t, result))
+	}
+}
+
+func TestAMissingKeyWinsAHedge(t *testing.T) {
+	t.Parallel()
+	kv := clientOfPair(t, func(_ http.ResponseWriter, r *http.Request) { hang(r) }, func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, `{"error":"not_found"}`, http.StatusNotFound)
+	})
+	result := inBackground(t, func(ctx context.Context) error { return errorOf(kv.Get(ctx, "a")) })
+	wantError(t, await(t, result), ErrNotFound)
 }
 
 func TestHedgesHaveABudget(t *testing.T) {

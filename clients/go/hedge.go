@@ -17,8 +17,8 @@ const (
 	hedgesPerSecond = 1
 )
 
-// A race has the attempts of one request that are under way together. The first answer wins, unless it only says that
-// its node cannot serve the request.
+// A race has the attempts of one request that are under way together. The first success wins, or the first error that
+// every node would give. Any other error counts only if its attempt is the last to end.
 type race struct {
 	cluster *cluster
 	request *request
@@ -34,7 +34,9 @@ type race struct {
 	// timer runs the next check.
 	timer   *time.Timer
 	running []*node
-	isOver  bool
+	// refusers have given an error that a retry would not change, so they get no further hedge.
+	refusers []*node
+	isOver   bool
 	// end makes isOver known, and ends the attempts that have lost.
 	end      func()
 	isHedged bool
@@ -98,10 +100,13 @@ func (r *race) run(n *node) {
 	} else {
 		r.failure = r.failure.interruptedBy(r.ctx)
 	}
-	if failure == nil || !isNodeFailure(failure) || len(r.running) == 0 {
+	if failure == nil || slices.Contains(settlingCodes, failure.Code) || len(r.running) == 0 {
 		r.isOver = true
 		r.timer.Stop()
 		r.end()
+	} else if !isNodeFailure(failure) {
+		r.refusers = append(r.refusers, n)
+		n.markFailed()
 	}
 }
 
@@ -128,7 +133,7 @@ func (r *race) advance() *node {
 	if first := r.running[0]; first.health().hasStopped(r.startedAt) && r.cluster.hasHealthyNodeBesides(first) {
 		r.leaveQueues()
 	}
-	next := r.cluster.bestNodeExcept(r.running)
+	next := r.cluster.bestNodeExcept(slices.Concat(r.running, r.refusers))
 	if r.limits.isForLease() {
 		// A single address may be that of a proxy, or only the connection may be broken.
 		next = cmp.Or(next, r.cluster.bestNode())

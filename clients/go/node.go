@@ -117,6 +117,8 @@ type attempt struct {
 	startedAt time.Time
 	// wasSilent is true if the node was silent when the attempt began.
 	wasSilent bool
+	// hasDialed is true if the attempt has had to wait for a new connection.
+	hasDialed bool
 }
 
 // send makes one attempt of a request. An answer that is no success becomes an error. Unless onData is nil, it is
@@ -138,6 +140,9 @@ func (n *node) send(ctx context.Context, r *request, l limits, onData func()) (*
 	c.onData = onData
 	answer, err := a.exchange(ctx, c)
 	if err != nil {
+		if a.hasDialed && !r.isWatch && contextErr(ctx) != nil && context.Cause(ctx) != ErrClosed {
+			n.pool.dialSpare(n)
+		}
 		return nil, unanswered(r, "no answer from "+n.host, a.recordSilence(ctx, err))
 	}
 	if answer.status == http.StatusOK {
@@ -181,6 +186,7 @@ func (a *attempt) connect(ctx context.Context) (*conn, *Error) {
 			return c, nil
 		}
 	}
+	a.hasDialed = true
 	c, err := n.pool.connect(ctx, n, a.limits.timeout, func() bool {
 		return a.limits.hasAlternative != nil && n.health().hasStopped(a.startedAt) && a.limits.hasAlternative()
 	})

@@ -29,6 +29,8 @@ type pool struct {
 type pendingDial struct {
 	node   *node
 	cancel context.CancelFunc
+	// isSpare is true if no caller may take the dial over.
+	isSpare bool
 	// done is closed when conn or err is set.
 	done chan struct{}
 	conn *conn
@@ -88,17 +90,34 @@ func (p *pool) connect(ctx context.Context, n *node, timeout time.Duration, move
 	return nil, err
 }
 
-// claimDial takes over an unclaimed dial, or else starts one. So there are never more dials than there were callers at
-// one time.
+// claimDial takes over an unclaimed dial, or else starts one. So, apart from a spare, there are never more dials than
+// there were callers at one time.
 func (p *pool) claimDial(n *node) *pendingDial {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for index, d := range p.unclaimed {
-		if d.node == n {
+		if d.node == n && !d.isSpare {
 			p.unclaimed = slices.Delete(p.unclaimed, index, index+1)
 			return d
 		}
 	}
+	return p.startDial(n)
+}
+
+// dialSpare opens a connection for a later call, unless one is being opened. It is for callers whose deadlines fit a
+// handshake or a request, but not both. One who waited for this dial would leave too, and reset the connection.
+func (p *pool) dialSpare(n *node) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !slices.ContainsFunc(p.unclaimed, func(d *pendingDial) bool { return d.node == n && d.isSpare }) {
+		d := p.startDial(n)
+		d.isSpare = true
+		p.unclaimed = append(p.unclaimed, d)
+	}
+}
+
+// startDial must be called with p.mu held.
+func (p *pool) startDial(n *node) *pendingDial {
 	ctx, cancel := context.WithCancel(context.Background())
 	d := &pendingDial{node: n, cancel: cancel, done: make(chan struct{})}
 	go func() {

@@ -136,6 +136,11 @@ impl Error {
         matches!(self, Error::Unavailable { .. })
     }
 
+    /// Returns true for the errors that all attempts get alike. Only these say anything about the other attempts.
+    pub(crate) fn is_settled(&self) -> bool {
+        matches!(self.code(), Some("unmatched" | "out_of_bounds" | "not_found" | "not_an_integer" | "overflow"))
+    }
+
     /// Returns true if the next request should go to another node.
     pub(crate) fn is_node_failure(&self) -> bool {
         matches!(self, Error::Unavailable { .. } | Error::UnknownOutcome { .. })

@@ -20,7 +20,8 @@ const HEDGES_PER_CALL: f64 = 0.02;
 const HEDGES_PER_SECOND: f64 = 1.0;
 
 impl Cluster {
-    /// Sends a request to `first`, and returns the first reply of any node. The other connections are reset.
+    /// Sends a request to `first`, and returns the first success of any node, or the first error that every node would
+    /// give. The other connections are then reset. Any other error counts only if its attempt is the last to end.
     ///
     /// `release` is called while the request is overdue and another node could serve the calls that wait behind it.
     pub(crate) async fn ask(
@@ -43,8 +44,13 @@ impl Cluster {
             }
             if let Ok(Some((index, result))) = tokio::time::timeout(OVERDUE_AFTER, replies.next()).await {
                 attempts[index].finish(result.is_ok());
-                if result.is_ok() || replies.is_empty() {
+                let refusal = result.as_ref().ok().and_then(|reply| reply.error(request));
+                if replies.is_empty() || result.is_ok() && refusal.as_ref().is_none_or(Error::is_settled) {
                     return result;
+                }
+                if let (Ok(reply), Some(refusal)) = (result, refusal) {
+                    attempts[index].note_refusal(&refusal);
+                    reply.node.pool.put(reply.connection);
                 }
             } else if has_progressed.swap(false, Ordering::Relaxed) {
                 // A hedge would only compete with a long response for the network.
@@ -72,7 +78,7 @@ impl Cluster {
         if request.is_write && (request.repeats.is_none() || attempts.iter().any(is_answering)) {
             return None;
         }
-        let node = self.best_node_among(|node| attempts.iter().all(|attempt| !Arc::ptr_eq(&attempt.node, node)))?;
+        let node = self.best_node_among(|node| !attempts.iter().any(|attempt| attempt.rules_out(node)))?;
         // Writes wait for a probe, and it costs a node almost nothing.
         (request.is_probe() || lock(&self.hedges).take(Instant::now())).then_some(node)
     }
@@ -88,6 +94,8 @@ struct Attempt<'a> {
     silent_checks: u32,
     is_overdue: bool,
     is_finished: bool,
+    /// When the node may get a further hedge, if it was unavailable.
+    may_repeat_at: Option<Instant>,
 }
 
 impl<'a> Attempt<'a> {
@@ -100,6 +108,18 @@ impl<'a> Attempt<'a> {
             silent_checks: 0,
             is_overdue: false,
             is_finished: false,
+            may_repeat_at: None,
+        }
+    }
+
+    fn rules_out(&self, node: &Arc<Node>) -> bool {
+        Arc::ptr_eq(&self.node, node) && self.may_repeat_at.is_none_or(|time| Instant::now() < time)
+    }
+
+    fn note_refusal(&mut self, refusal: &Error) {
+        self.node.mark_failed();
+        if let Error::Unavailable { retry_after, .. } = refusal {
+            self.may_repeat_at = Some(Instant::now() + OVERDUE_AFTER.max(retry_after.unwrap_or_default()));
         }
     }
 

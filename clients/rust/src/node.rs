@@ -62,7 +62,7 @@ pub(crate) struct Node {
     tls: Option<Tls>,
     headers: HeaderMap,
     health: Mutex<Health>,
-    resolver: Resolver,
+    pub(crate) resolver: Resolver,
     background_dials: Arc<Semaphore>,
     pub(crate) pool: Pool,
 }
@@ -77,14 +77,19 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// Returns the connection to the pool. Any status but 200 is an error.
+    /// Any status but 200 is an error.
+    pub(crate) fn error(&self, request: &Request) -> Option<Error> {
+        (self.answer.status != 200).then(|| Error::from_answer(&self.answer, request.is_write))
+    }
+
+    /// Returns the connection to the pool.
     pub(crate) fn into_answer(self, request: &Request) -> Result<Answer, Error> {
+        let error = self.error(request);
         let Reply { node, connection, answer, .. } = self;
         node.pool.put(connection);
-        if answer.status == 200 {
+        let Some(error) = error else {
             return Ok(answer);
-        }
-        let error = Error::from_answer(&answer, request.is_write);
+        };
         if error.is_node_failure() {
             node.mark_failed();
         }
@@ -126,9 +131,11 @@ impl Node {
         if let Some(repeats) = &request.repeats {
             http.headers_mut().insert("x-kv-until", repeats.until_ms(&self).into());
         }
-        let mut connection = match self.pool.take() {
-            Some(connection) => connection,
-            None => self.connect(timeout).await?,
+        // A caller who leaves resets its connection. If its deadline fits a handshake or a request, but not both, the
+        // next caller would do the same, unless a spare connection is opened for it.
+        let (mut connection, spare) = match self.pool.take() {
+            Some(connection) => (connection, None),
+            None => (self.connect(timeout).await?, Some(Dial::new(&self))),
         };
         let exchange = async {
             let (head, mut rest) = connection.send(http).await?.into_parts();
@@ -142,6 +149,9 @@ impl Node {
         };
         let answers_before = self.health().answers;
         let result = within(timeout, exchange).await;
+        if let Some(spare) = spare {
+            spare.cancel();
+        }
         let may_have_written = request.is_write && connection.has_open_request();
         let (answer, rest) = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
         self.health().record_answer(answer.header("date"));
@@ -185,10 +195,8 @@ impl Node {
     }
 
     async fn connect(self: &Arc<Self>, timeout: Duration) -> Result<Connection, Error> {
-        let opening = Some(Arc::clone(self).open_connection().boxed());
-        let dial = Dial { node: Arc::clone(self), runtime: Handle::current(), opening };
         let answers_before = self.health().answers;
-        let cause = match within(timeout, dial.finish()).await {
+        let cause = match within(timeout, Dial::new(self).finish()).await {
             Ok(connection) => return Ok(connection),
             Err(cause) => cause,
         };
@@ -202,7 +210,7 @@ impl Node {
     }
 }
 
-/// A connection that is being opened. If its caller leaves, it is finished in the background and joins the pool.
+/// A connection that is to be opened. If its caller leaves, it is finished in the background and joins the pool.
 /// Otherwise, callers whose deadline is shorter than a handshake would never get a connection.
 struct Dial {
     node: Arc<Node>,
@@ -211,6 +219,15 @@ struct Dial {
 }
 
 impl Dial {
+    fn new(node: &Arc<Node>) -> Dial {
+        let opening = Some(Arc::clone(node).open_connection().boxed());
+        Dial { node: Arc::clone(node), runtime: Handle::current(), opening }
+    }
+
+    fn cancel(mut self) {
+        self.opening = None;
+    }
+
     async fn finish(mut self) -> io::Result<Connection> {
         let result = self.opening.as_mut().expect("a dial is finished only once").await;
         self.opening = None;

@@ -16,8 +16,6 @@ use crate::request::{Answer, Request};
 
 /// A node refuses an `X-KV-Until` that is over a day ahead. This leaves a minute for the differences between clocks.
 const UNTIL_MAX: Duration = Duration::from_secs(24 * 3600 - 60);
-/// The errors that all attempts get alike. Only these say anything about the other attempts.
-const SETTLING_CODES: [&str; 5] = ["unmatched", "out_of_bounds", "not_found", "not_an_integer", "overflow"];
 /// The errors with which a write's idempotency key is refused while a member runs 0.18.0.
 const NO_RECEIPT_CODES: [&str; 3] = ["no_receipts", "unknown_header", "bad_condition"];
 
@@ -48,7 +46,7 @@ impl Cluster {
             Err(error) => error,
         };
         let code = error.code();
-        if repeats.is_in_doubt.load(Relaxed) && !code.is_some_and(|code| SETTLING_CODES.contains(&code)) {
+        if repeats.is_in_doubt.load(Relaxed) && !error.is_settled() {
             let message = format!("an attempt has an unknown outcome, and then: {error}");
             return Err(Error::UnknownOutcome { code: code.map(str::to_owned), message });
         }

@@ -191,6 +191,49 @@ async fn a_connection_whose_caller_has_left_joins_the_pool() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_caller_who_resets_a_new_connection_leaves_a_spare_one() -> TestResult {
+    let stub = Stub::start(frozen).await?;
+    let kv = client(&[&stub])?;
+    tokio::select! {
+        result = kv.get("a") => panic!("got {result:?}"),
+        sent = stub.wait_until(|log| log.count("/get") == 1) => sent?,
+    }
+    stub.wait_until(|log| log.connections == 2).await?;
+    tokio::task::yield_now().await;
+    stub.set_script(healthy);
+    kv.get("a").await?;
+    assert_eq!(stub.log.borrow().connections, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failure_does_not_win_a_hedge() -> TestResult {
+    let failures: [Script; 3] = [
+        |_| response("404 Not Found", "no such route"),
+        |_| response("401 Unauthorized", r#"{"error":"wrong_token"}"#),
+        |_| response("503 Unavailable", r#"{"error":"overloaded"}"#),
+    ];
+    for failure in failures {
+        // The third node is asked only if the call has outlasted the failure of the second.
+        let stubs = [&Stub::start(frozen).await?, &Stub::start(failure).await?, &Stub::start(healthy).await?];
+        assert!(soon(client(&stubs)?.with_retry_for(Duration::ZERO).get("a")).await??.is_some());
+        assert_eq!(stubs.map(|stub| stub.count("/get")), [1, 1, 1]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_node_that_was_unavailable_gets_a_further_hedge_and_a_missing_key_wins() -> TestResult {
+    let second = Stub::start(|_| response("503 Unavailable", "")).await?;
+    let kv = client(&[&Stub::start(frozen).await?, &second])?;
+    let read = tokio::spawn(async move { kv.get("a").await });
+    second.wait_until(|log| log.count("/get") > 0).await?;
+    second.set_script(|_| response("404 Not Found", r#"{"error":"not_found"}"#));
+    assert_eq!(soon(read).await???, None);
+    Ok(())
+}
+
+#[tokio::test]
 async fn one_timeout_leaves_the_other_connections_open() -> TestResult {
     let stub = Stub::start(|line| healthy(line).filter(|_| !line.contains("held"))).await?;
     let kv = client(&[&stub])?;
