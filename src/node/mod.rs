@@ -37,13 +37,13 @@
 //!
 //! # Shutdown
 //!
-//! These steps take at most `SHUTDOWN_GRACE`:
+//! The first four steps take at most `SHUTDOWN_GRACE`:
 //!
 //! 1. Respond with `Connection: close` for a moment, and then stop listening.
 //! 2. Refuse requests from other members.
 //! 3. Wait until every core has got this far, because the cores need each other's shards.
 //! 4. Wait until everything that was sent to other members is answered or stored as a hint.
-//! 5. Close the links and the stores, which seals their logs.
+//! 5. Close the links and the stores, which write what they have accepted and seal their logs.
 //!
 //! # Invariants
 //!
