@@ -197,6 +197,22 @@ impl Fixture {
 }
 
 #[test]
+fn the_guard_of_a_command_holds_in_no_later_term() {
+    let fixture = Fixture::start();
+    let write = |guard: &str| {
+        let body = format!(r#"printf '{{"items":[%s,{{"key":"count","by":1}}]}}' "{guard}""#);
+        format!(r#"{body} | "$PROGRAM" txn >/dev/null 2>&1; echo $?"#)
+    };
+    let run = |script: &str| {
+        let mut lock = fixture.lock(LONG_LEASE, script);
+        let program = lock.get_program().to_owned();
+        output(lock.env("PROGRAM", program)).exits(0).out()
+    };
+    assert_eq!(run(&format!(r#"printf %s "$KVSTORE_GUARD" >guard; {}"#, write("$KVSTORE_GUARD"))), "0\n");
+    assert_eq!(run(&format!("{}; {}", write("$(cat guard)"), write("$KVSTORE_GUARD"))), "1\n0\n");
+}
+
+#[test]
 fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
     let fixture = Fixture::start();
     let mut last_fence = Vec::new();

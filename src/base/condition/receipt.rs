@@ -201,7 +201,8 @@ mod tests {
 
     #[test]
     fn answers_have_fixed_bytes() {
-        let items = [Item { key: (*b"k").into(), condition: Condition::Any, if_present: false, write: None }];
+        let items =
+            [Item { key: (*b"k").into(), condition: Condition::Any, if_present: false, if_value: None, write: None }];
         let version = Version { hlc: 2, origin: 3 };
         let found = ItemResult { version, value: Some((*b"v").into()), expiry_ms: Some(4), omitted_bytes: None };
         let result_bytes = b"\x03\x02\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x01v";

@@ -12,6 +12,8 @@ pub(crate) struct Item {
     pub condition: Condition,
     /// True if the key must have a value, in addition to meeting the condition.
     pub if_present: bool,
+    /// The value that the key must have, in addition to meeting the condition.
+    pub if_value: Option<Box<[u8]>>,
     /// `None` if the item only reads.
     pub write: Option<ItemWrite>,
 }
@@ -92,12 +94,15 @@ impl Item {
     }
 
     pub(crate) fn without_condition(&self) -> Item {
-        Item { condition: Condition::Any, if_present: false, ..self.clone() }
+        Item { condition: Condition::Any, if_present: false, if_value: None, ..self.clone() }
     }
 
     /// False if the item can be applied to any row.
     pub(crate) fn may_be_rejected(&self) -> bool {
-        self.condition != Condition::Any || self.if_present || self.effect() != Effect::Replace
+        self.condition != Condition::Any
+            || self.if_present
+            || self.if_value.is_some()
+            || self.effect() != Effect::Replace
     }
 }
 

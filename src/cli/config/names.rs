@@ -13,8 +13,8 @@ use crate::cli::StartError;
 /// The prefixes that the names of settings have, and that users confuse.
 const PREFIXES: [&str; 3] = ["KVSTORE_", "CLUSTER_", "NET_"];
 /// The variables of `kvstore lock`, and of the project's scripts and tests.
-const TOOL_VARIABLES: [&str; 5] =
-    ["KVSTORE_BIN", "KVSTORE_FENCE", "KVSTORE_PROFILE", "KVSTORE_RELEASED", "KVSTORE_TARGET"];
+const TOOL_VARIABLES: [&str; 6] =
+    ["KVSTORE_BIN", "KVSTORE_FENCE", "KVSTORE_GUARD", "KVSTORE_PROFILE", "KVSTORE_RELEASED", "KVSTORE_TARGET"];
 const TEST_PREFIX: &str = "KVSTORE_TEST_";
 /// Names that resemble a setting, but that other programs and the applications of kvstore commonly have.
 const COMMON_NAMES: [&str; 17] = [

@@ -4,6 +4,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{ConditionalWrite, Effect, Rejection, parse_integer};
+use crate::base::condition::transaction::Item;
 use crate::base::limits::RENEWAL_BYTES_MAX;
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
@@ -76,6 +77,14 @@ impl<'a> CurrentRow<'a> {
             Effect::Increment(increment) => increment.add_to(self.count).map(drop),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if this item of a transaction cannot be applied to the row.
+    pub(crate) fn check_item(&self, item: &Item) -> Result<(), Rejection> {
+        if item.if_value.as_deref().is_some_and(|expected| self.value() != Some(expected)) {
+            return Err(Rejection::ConditionFalse);
+        }
+        self.check(item.condition, item.if_present, item.effect())
     }
 
     /// True if `write` can be applied to the row now, and is not a retry of the request that has written it.

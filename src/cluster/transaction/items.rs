@@ -93,7 +93,7 @@ pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result
             return Ok(Evaluated { result, new_row: None, stored_version: version });
         }
     }
-    row.check(item.condition, item.if_present, effect)?;
+    row.check_item(item)?;
     let Some(write) = &item.write else {
         return Ok(Evaluated { result: read_result(row), new_row: None, stored_version: version });
     };

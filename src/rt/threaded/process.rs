@@ -102,14 +102,14 @@ pub(crate) fn own_group() -> i32 {
     unsafe { libc::getpgrp() }
 }
 
-/// Starts a command in the process group `group`, with one more environment variable, and returns its process id. The
+/// Starts a command in the process group `group`, with more environment variables, and returns its process id. The
 /// kernel kills the command when the calling thread ends. [`wait_for_child`] returns how it has ended.
 ///
 /// The calling process has a process group of its own afterwards.
-pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io::Result<u32> {
+pub(crate) fn spawn(argv: &[OsString], variables: &[(&str, &str)], group: i32) -> io::Result<u32> {
     let (program, arguments) = argv.split_first().ok_or(ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    command.args(arguments).envs([variable]);
+    command.args(arguments).envs(variables.iter().copied());
     if group != OUTER_GROUP {
         command.process_group(group);
     }

@@ -63,9 +63,9 @@ impl Command for Lock {
     const HELP: Help = Help {
         usage: &[("kvstore lock [flags] NAME -- COMMAND..", "")],
         about: "Waits for the lock NAME, which is a key, and runs the command with the fencing token in \
-                KVSTORE_FENCE. Renews the lease meanwhile, and releases the lock afterwards. If the lease cannot be \
-                renewed, or this program is killed, the command and its children get SIGTERM and then SIGKILL before \
-                another holder can start.",
+                KVSTORE_FENCE, and in KVSTORE_GUARD an item that makes a transaction depend on the lock. Renews the \
+                lease meanwhile, and releases the lock afterwards. If the lease cannot be renewed, or this program is \
+                killed, the command and its children get SIGTERM and then SIGKILL before another holder can start.",
         shared_flags: &[quiet("print no warnings, errors or hints")],
         notes: &[
             TOKEN_NOTE,
@@ -108,7 +108,7 @@ impl Lock {
         Requests {
             key: self.name.clone(),
             ttl: self.ttl,
-            holder: format!("process {} on {}", std::process::id(), host()),
+            holder: format!("process {} on {} ({:016x})", std::process::id(), host(), random_u64()),
             id: u128::from(random_u64()) << 64 | u128::from(random_u64()),
             w: options.w,
             consistency: options.consistency.clone(),
@@ -165,7 +165,7 @@ fn lock(lock: &Lock, options: Options) -> Result<u8, StartError> {
                     });
                 }
                 Action::Start(fence, deadlines) => {
-                    let started = Watchdog::start(&lock.command, fence, deadlines);
+                    let started = Watchdog::start(&lock.command, fence, requests.guard(), deadlines);
                     watchdog = started.clone().ok();
                     pool.run(move |send| {
                         let warn = |text| send(Input::Warning(text));

@@ -69,7 +69,7 @@ pub(super) enum Cause {
 pub(super) struct Requests {
     pub(super) key: Vec<u8>,
     pub(super) ttl: Duration,
-    /// The value of the key, which tells people who holds the lock.
+    /// The value of the key, which tells people who holds the lock. A random part tells it from that of any other term.
     pub(super) holder: String,
     /// A random number that makes the idempotency keys unique.
     pub(super) id: u128,
@@ -79,6 +79,11 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    /// Returns the JSON of a transaction's item that is true for as long as this process holds the lock.
+    pub(super) fn guard(&self) -> String {
+        serde_json::json!({ "key": String::from_utf8_lossy(&self.key), "if_value": self.holder }).to_string()
+    }
+
     pub(super) fn build(&self, attempt: Attempt) -> Request {
         let mut target = "/kv/".to_owned();
         put_query_value(&mut target, &self.key);

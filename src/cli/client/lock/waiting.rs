@@ -37,9 +37,10 @@ fn describe(row: &Value, now_ms: u64) -> String {
     };
     let left = show_duration(Duration::from_secs(expiry_ms.saturating_sub(now_ms).div_ceil(1000)));
     let value = row["value"].as_str().unwrap_or_default();
-    match value.splitn(5, ' ').collect::<Vec<_>>()[..] {
+    let holder = value.rsplit_once(" (").map_or(value, |(holder, _random)| holder);
+    match holder.splitn(5, ' ').collect::<Vec<_>>()[..] {
         ["process", _, "on", _] => {
-            format!("{value:.100} holds it, with a lease that expires in {left} unless it is renewed")
+            format!("{holder:.100} holds it, with a lease that expires in {left} unless it is renewed")
         }
         _ => format!("its key has a value that expires in {left}"),
     }

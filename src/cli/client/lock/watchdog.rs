@@ -23,6 +23,9 @@ const NAME: &CStr = c"lock-watchdog";
 /// The environment variable in which the command gets the fencing token.
 const FENCE_VARIABLE: &str = "KVSTORE_FENCE";
 
+/// The environment variable in which the command gets the item that guards its transactions.
+const GUARD_VARIABLE: &str = "KVSTORE_GUARD";
+
 /// The exit codes with which a shell reports a command that it cannot execute, and one that it cannot find.
 const NOT_EXECUTABLE: u8 = 126;
 const NO_SUCH_COMMAND: u8 = 127;
@@ -48,6 +51,7 @@ enum Report {
 struct Start {
     command: Vec<OsString>,
     fence: String,
+    guard: String,
     /// The process group in which the command runs.
     group: i32,
     deadlines: Deadlines,
@@ -63,12 +67,18 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Starts a watchdog, which starts the command.
-    pub(super) fn start(command: &[OsString], fence: Version, deadlines: Deadlines) -> Result<Watchdog, Ending> {
+    pub(super) fn start(
+        command: &[OsString],
+        fence: Version,
+        guard: String,
+        deadlines: Deadlines,
+    ) -> Result<Watchdog, Ending> {
         let inherited = process::children();
         let channel = Channel::to_new_child(NAME).map_err(|error| cannot_supervise(&error))?;
         channel.send(&Message::Start(Start {
             command: command.to_vec(),
             fence: fence.to_string(),
+            guard,
             group: process::own_group(),
             deadlines,
         }));
@@ -203,8 +213,8 @@ fn leftovers_warning(mut leftovers: Vec<String>) -> String {
 
 /// Starts the command and waits for all of its processes. The kernel kills the command if this thread ends earlier.
 fn run_command(start: &Start, send: &dyn Fn(Input)) {
-    let fence = (FENCE_VARIABLE, &*start.fence);
-    let command = match process::spawn(&start.command, fence, start.group) {
+    let variables = [(FENCE_VARIABLE, &*start.fence), (GUARD_VARIABLE, &*start.guard)];
+    let command = match process::spawn(&start.command, &variables, start.group) {
         Ok(command) => command,
         Err(error) => return send(Input::NotStarted(not_started(&start.command[0], &error))),
     };

@@ -32,7 +32,7 @@ fn shop(stock: &str) -> Group<'static> {
 }
 
 fn read(key: &str) -> Item {
-    Item { key: key.as_bytes().into(), condition: Condition::Any, if_present: false, write: None }
+    Item { key: key.as_bytes().into(), condition: Condition::Any, if_present: false, if_value: None, write: None }
 }
 
 fn write(key: &str, effect: Effect, state: State<'_>) -> Item {

@@ -50,6 +50,9 @@ pub(super) fn of_transaction(
     for item in &request.items {
         let write = item.write.as_ref().map(|(content, effect)| (content, *effect));
         content.add_item(item.key.as_bytes(), write, &item.options);
+        if let Some(value) = &item.if_value {
+            content.add_expected_value(value);
+        }
     }
     let head = ReceiptHead { content_hash: content.hash(), is_single_write: false };
     describe(context, lowest_key, idempotency_key, head, request.until_ms).map(Some)
@@ -94,6 +97,12 @@ impl RequestContent {
         put_prefixed(&mut self.0, text.as_bytes());
     }
 
+    /// Adds the `if_value` of the last item. It cannot be taken for another item, because no key is empty.
+    fn add_expected_value(&mut self, value: &str) {
+        put_prefixed(&mut self.0, b"");
+        put_prefixed(&mut self.0, value.as_bytes());
+    }
+
     fn hash(&self) -> u64 {
         KeyHash::of(&self.0).fingerprint()
     }
@@ -112,6 +121,7 @@ mod tests {
         let mut content = RequestContent::default();
         content.add_item(b"a", None, &absent);
         content.add_item(b"b", Some((&Content::Deleted, increment)), &WriteOptions::default());
-        assert_eq!(content.0, b"\x01a\x0babsent read\x01b\x10any 0 0 by 1 2 3");
+        content.add_expected_value("v");
+        assert_eq!(content.0, b"\x01a\x0babsent read\x01b\x10any 0 0 by 1 2 3\x00\x01v");
     }
 }

@@ -123,6 +123,7 @@ fn item<'a>(key: &'a str, content: Option<&'a Content<'_>>) -> TransactionItem<'
         key: key.into(),
         write: borrowed.map(|content| (content, Effect::Replace)),
         options: WriteOptions::default(),
+        if_value: None,
     }
 }
 

@@ -73,7 +73,9 @@ impl PendingTransaction {
         context.encoder.counters.add(Metric::TransactionKeys, request.items.len() as u64);
         let split = |item: TransactionItem<'_>| {
             let write = item.write.as_ref().map(|(content, effect)| (content, *effect));
-            (to_item(item.key.as_bytes(), write, &item.options, now_ms), Box::<str>::from(item.key))
+            let if_value = item.if_value.map(|value| value.as_bytes().into());
+            let converted = Item { if_value, ..to_item(item.key.as_bytes(), write, &item.options, now_ms) };
+            (converted, Box::<str>::from(item.key))
         };
         let (items, keys) = request.items.into_iter().map(split).unzip();
         let cancellation = Stop::default();
@@ -168,6 +170,7 @@ fn to_item(key: &[u8], write: Option<(&Content<'_>, Effect)>, options: &WriteOpt
         key: key.into(),
         condition: options.condition.unwrap_or(Condition::Any),
         if_present: options.if_present,
+        if_value: None,
         write: write.map(|(content, effect)| ItemWrite::new(effect, options.entry(content.state(), effect, now_ms))),
     }
 }

@@ -171,6 +171,8 @@ pub(crate) struct TransactionItem<'a> {
     pub write: Option<(Content<'a>, Effect)>,
     /// The condition and the expiry.
     pub options: WriteOptions,
+    /// The value that the key must have.
+    pub if_value: Option<Cow<'a, str>>,
 }
 
 impl TransactionRequest<'_> {
@@ -184,6 +186,7 @@ impl TransactionRequest<'_> {
             key: item.key.into_owned().into(),
             write: item.write.map(|(content, effect)| (content.into_owned(), effect)),
             options: item.options,
+            if_value: item.if_value.map(|value| value.into_owned().into()),
         });
         TransactionRequest { items: items.collect(), level, tenant, idempotency_key, until_ms }
     }

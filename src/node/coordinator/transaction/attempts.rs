@@ -224,7 +224,7 @@ impl<'a> Attempt<'a> {
                 if let Some(expiry) = RecentExpiry::of(&row, moment) {
                     expiries.push((at, expiry));
                     self.failed_items.push(at);
-                } else if let Err(why) = row.check(item.condition, item.if_present, item.effect()) {
+                } else if let Err(why) = row.check_item(item) {
                     return Err(Stop::Rejected { item: at, why, found: read_result(&row) });
                 }
                 expected[at] = Expected::unchanged(&row);

@@ -175,7 +175,13 @@ impl OnceRequest<'_> {
         let meta = Metadata { expiry_ms: Some(expiry_ms), ..Metadata::default() };
         let change = meta.wrap(Version::ZERO, State::Live { value, text: false });
         let write = ItemWrite { until_ms: self.once.until_ms, ..ItemWrite::new(Effect::Replace, change) };
-        Item { key: self.once.receipt_key.clone(), condition: Condition::Absent, if_present: false, write: Some(write) }
+        Item {
+            key: self.once.receipt_key.clone(),
+            condition: Condition::Absent,
+            if_present: false,
+            if_value: None,
+            write: Some(write),
+        }
     }
 
     /// Reads the receipt from a majority, once no attempt is writing it.

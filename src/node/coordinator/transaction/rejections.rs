@@ -27,7 +27,7 @@ pub(super) async fn list(
             let item = &items[at];
             let row = read.await?;
             let row = CurrentRow::of(row.as_ref(), now_ms);
-            if row.check(item.condition, item.if_present, item.effect()).is_err() {
+            if row.check_item(item).is_err() {
                 rejected.push(describe(at, read_result(&row)));
             }
         }

@@ -2,6 +2,7 @@
 
 mod expiry;
 mod groups;
+mod guards;
 mod limits;
 mod overtaken;
 mod popular_keys;

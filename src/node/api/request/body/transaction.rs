@@ -16,7 +16,8 @@ use crate::node::api::request::write_options::{KEEP_AND_EXPIRY, WriteOptions};
 
 const EXPECTED: &str = r#"{"items":[{"key":"a","by":-1},{"key":"b","value":"v"}]}"#;
 const BODY_FIELDS: [&str; 3] = ["items", "consistency", "w"];
-const ITEM_FIELDS: [&str; 10] = ["key", "value", "base64", "delete", "by", "min", "max", "if", "ttl", "ends"];
+const ITEM_FIELDS: [&str; 11] =
+    ["key", "value", "base64", "delete", "by", "min", "max", "if", "if_value", "ttl", "ends"];
 
 /// Returns the items and the consistency level. If an item is invalid, the error names the first such item.
 pub(in crate::node::api) fn parse_transaction(
@@ -86,7 +87,7 @@ impl<'de> FromJson<'de> for RawItem<'de> {
 
 impl<'a> RawItem<'a> {
     fn validate(self) -> Result<TransactionItem<'a>, FieldError> {
-        let [key, value, base64, delete, by, min, max, condition, ttl, ends] = self.0?;
+        let [key, value, base64, delete, by, min, max, condition, if_value, ttl, ends] = self.0?;
         let key = validate_key(key)?;
         let options = parse_options(&[ttl, ends, condition, Value::Absent, Value::Absent])?;
         if options.keeps_expiry && options.expiry.is_some() {
@@ -100,7 +101,13 @@ impl<'a> RawItem<'a> {
         if has_expiry && matches!(write, None | Some((Content::Deleted, _))) {
             return Err(FieldError::of_item("ttl and ends need value, base64 or by"));
         }
-        Ok(TransactionItem { key, write, options })
+        let if_value = match if_value {
+            Value::Absent => None,
+            Value::Text(text) => Some(text),
+            // That includes null, because an unset variable must not remove the condition.
+            other => return Err(FieldError::of_item(&format!("if_value must be a string (got {})", other.kind()))),
+        };
+        Ok(TransactionItem { key, write, options, if_value })
     }
 }
 
