@@ -7,6 +7,8 @@ import { withRow } from "./encoding.js";
 /** @import { Answer } from "./exchange.js" */
 /** @typedef {{ code?: string, status?: number, items?: api.TransactionResult[], cause?: unknown }} Details */
 
+const VERDICT_STATUSES = [400, 409, 412, 422];
+
 /** @implements {api.KvError} */
 export class KvError extends Error {
   name = "KvError";
@@ -77,6 +79,16 @@ export function hasCode(error, code) {
 /** @type {(error: unknown) => boolean} */
 export function isKeyUnavailable(error) {
   return hasCode(error, "damaged") || hasCode(error, "unavailable");
+}
+
+/**
+ * Says whether an error is about the request or its keys, so that every node would give it. Any other may come from a
+ * proxy, or from one node that is broken or set up wrongly.
+ * @type {(error: unknown) => boolean}
+ */
+export function isVerdict(error) {
+  const isCoded = error instanceof KvError && /^[a-z_]+$/.test(error.code);
+  return isCoded && (error.code === "not_found" || VERDICT_STATUSES.includes(error.status ?? 0));
 }
 
 /** @type {(header: unknown) => number | undefined} */

@@ -114,7 +114,8 @@ export class Exchange {
       return answer;
     }
     const error = errorOf(answer, this.#request.isWrite ?? false);
-    if (error instanceof Unavailable || error instanceof UnknownOutcome) {
+    // An error without a code is not a node's own, so another node may serve the next call.
+    if (error instanceof Unavailable || error instanceof UnknownOutcome || error.code === "") {
       this.node.markFailed();
     }
     throw error;

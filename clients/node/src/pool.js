@@ -20,6 +20,13 @@ const IDLE_MS = 50_000;
 // Each of these events makes a connection that has no request useless.
 const ENDINGS = ["data", "end", "error", "timeout"];
 
+/**
+ * The lookups that are under way, which all clients share. Node runs only two at a time and cannot cancel them, so a
+ * second one of a name that hangs would hold up all other names. One that is slower than the timeout serves a retry.
+ * @type {Map<string, Promise<dns.LookupAddress[]>>}
+ */
+const lookups = new Map();
+
 export class Pool {
   /**
    * Why the last attempt to connect has rejected the node's certificate, if it has.
@@ -36,11 +43,6 @@ export class Pool {
    */
   #spares = new Set();
   #isOpeningSpare = false;
-  /**
-   * Connections share the lookup that is under way. One that is slower than the timeout thus serves a retry.
-   * @type {Promise<dns.LookupAddress[]> | undefined}
-   */
-  #lookup;
   /**
    * The TLS session that the next connection resumes.
    * @type {Buffer | undefined}
@@ -154,7 +156,7 @@ export class Pool {
 
   /** Connects in two steps, because only the TCP socket below a TLS socket can be reset. */
   async #connect() {
-    const tcp = await this.#connectToAny([...(await this.#addresses())]);
+    const tcp = await this.#connectToAny([...(await addressesOf(this.#address.host))]);
     let socket = tcp;
     if (this.#tlsOptions) {
       socket = tls.connect({ ...this.#tlsOptions, socket: tcp, session: this.#session });
@@ -163,13 +165,6 @@ export class Pool {
     }
     this.#tcpSockets.set(socket, tcp);
     return socket;
-  }
-
-  #addresses() {
-    this.#lookup ??= new Promise((resolve, reject) => {
-      dns.lookup(this.#address.host, { all: true }, (error, addresses) => (error ? reject(error) : resolve(addresses)));
-    }).finally(() => (this.#lookup = undefined));
-    return this.#lookup;
   }
 
   /**
@@ -241,4 +236,13 @@ export class Pool {
 /** @this {net.Socket} */
 function destroy() {
   this.destroy();
+}
+
+/** @type {(host: string) => Promise<dns.LookupAddress[]>} */
+function addressesOf(host) {
+  return lookups.getOrInsertComputed(host, () =>
+    new Promise((resolve, reject) => {
+      dns.lookup(host, { all: true }, (error, addresses) => (error ? reject(error) : resolve(addresses)));
+    }).finally(() => lookups.delete(host)),
+  );
 }

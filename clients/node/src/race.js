@@ -1,6 +1,6 @@
 // The exchanges of one request with one or more nodes.
 
-import { Unavailable, UnknownOutcome } from "./errors.js";
+import { isVerdict, Unavailable, UnknownOutcome } from "./errors.js";
 import { Exchange } from "./exchange.js";
 import { OVERDUE_MS, startTimeout } from "./waiting.js";
 
@@ -21,12 +21,12 @@ export class Race {
    */
   probedAt;
   /**
-   * The last error that was `Unavailable`.
-   * @type {Unavailable | undefined}
+   * The error if no exchange wins. A hedge cannot make it final: only that of the first exchange can.
+   * @type {unknown}
    */
   failure;
   /**
-   * The first exchange that has succeeded, or whose error is final.
+   * The first exchange that has succeeded, or whose error no other node would change.
    * @type {Exchange | undefined}
    */
   #winner;
@@ -49,24 +49,33 @@ export class Race {
     this.asked.push(node);
     const exchange = new Exchange(node, this.#request, this.#timeoutMs);
     this.exchanges.add(exchange);
-    /** @param {unknown} outcome */
-    const end = (outcome) => {
-      if (repeats && outcome instanceof UnknownOutcome && !signal?.aborted) {
-        outcome = repeats.asRetry(outcome);
-      }
-      if (outcome instanceof Unavailable) {
-        this.failure = outcome;
-        this.exchanges.delete(exchange);
-      } else {
-        this.#winner ??= exchange;
-      }
-      this.#wake();
-    };
-    exchange.answer.then(end, end);
+    exchange.answer.then(
+      () => this.#win(exchange),
+      (error) => (signal?.aborted || isVerdict(error) ? this.#win(exchange) : this.#lose(exchange, error)),
+    );
     return exchange;
   }
 
-  /** Returns the winner, or nothing once an exchange is `Unavailable` or OVERDUE_MS have passed. */
+  /** @param {Exchange} exchange */
+  #win(exchange) {
+    this.#winner ??= exchange;
+    this.#wake();
+  }
+
+  /** @param {Exchange} exchange @param {unknown} error */
+  #lose(exchange, error) {
+    const { repeats } = this.#request;
+    const failure = repeats && error instanceof UnknownOutcome ? repeats.asRetry(error) : error;
+    const isFirst = exchange.node === this.asked[0];
+    const isLaterRefusal = failure instanceof Unavailable && this.failure instanceof Unavailable;
+    if (isFirst || isLaterRefusal) {
+      this.failure = failure;
+    }
+    this.exchanges.delete(exchange);
+    this.#wake();
+  }
+
+  /** Returns the winner, or nothing once an exchange has failed or OVERDUE_MS have passed. */
   async wait() {
     if (this.#winner === undefined && this.exchanges.size > 0) {
       /** @type {PromiseWithResolvers<void>} */

@@ -366,6 +366,37 @@ test("a slow lookup is shared, and does not count as connecting", async (t) => {
   assert.equal(lookups, 1);
 });
 
+test("a name that hangs takes one thread of the resolver, however many clients use it", async (t) => {
+  const server = await stub(t, (response) => response.end("served"));
+  const hanging = [];
+  t.after(() => hanging.forEach((done) => done(new Error("no such name"))));
+  t.mock.method(dns, "lookup", (host, _options, done) =>
+    host === "hangs.test" ? hanging.push(done) : done(null, [{ address: "127.0.0.1" }]),
+  );
+  const nodes = ["hangs.test:1", `works.test:${server.address().port}`];
+  const rows = await Promise.all(times(40, () => new Client(nodes, { timeoutMs: 600_000 }).get("a")));
+  assert.ok(rows.every((row) => row.text() === "served"));
+  assert.equal(hanging.length, 1);
+});
+
+test("a failure does not win a hedge, but a node's verdict does", async (t) => {
+  for (const [failure, expected] of [
+    [(response) => response.writeHead(404).end("<html>"), "slow"],
+    [refusal(400, "Bad Request"), "slow"],
+    [refusal(401, "wrong_token"), "slow"],
+    [refusal(500, "internal"), "slow"],
+    [refusal(404, "not_found"), undefined],
+  ]) {
+    // The third node is asked after the second has failed. Only then does the first answer.
+    const responses = [];
+    const steps = [() => {}, failure, () => responses[0].end("slow")];
+    const answer = (response) => steps[responses.push(response) - 1](response);
+    const servers = await Promise.all(times(3, () => stub(t, answer)));
+    const client = new Client(servers.map((server) => server.name), { timeoutMs: 600_000 });
+    assert.equal((await client.get("a"))?.text(), expected);
+  }
+});
+
 /** Resolves to a port that drops the packets of new connections, because its queue is full. */
 async function unreachablePort(t) {
   const program = `
