@@ -19,14 +19,20 @@ const (
 	defaultRetryFor = 30 * time.Second
 )
 
-// Config says how to reach a cluster.
+// Config says how to reach a cluster. Its functions must be safe for concurrent use, and must not block.
 type Config struct {
 	// Nodes has the address of each node, as host:port or as a URL without a path.
 	Nodes []string
 	// Token is the access token, if the nodes require one.
 	Token string
+	// TokenFunc replaces Token if that can change. It returns the token for each attempt.
+	TokenFunc func() string
 	// TLS replaces the default settings for https:// URLs, such as the certificate authorities.
 	TLS *tls.Config
+	// Header may add headers to each attempt, such as traceparent. The context has the values of the call's.
+	Header func(context.Context, http.Header)
+	// OnAttempt is called after each attempt.
+	OnAttempt func(context.Context, Attempt)
 }
 
 // Consistency says how many replicas must answer a request.
@@ -46,6 +52,8 @@ type Client struct {
 	consistency Consistency
 	limits      limits
 	hasReceipts bool
+	// at is the moment of a [Snapshot], or nil for the present.
+	at *string
 }
 
 // New returns a client that uses quorums, waits 10 s for a node and retries for 30 s. It connects with its first call.
@@ -54,7 +62,7 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{cluster, Quorum, limits{timeout: defaultTimeout, retryFor: defaultRetryFor}, true}, nil
+	return &Client{cluster, Quorum, limits{timeout: defaultTimeout, retryFor: defaultRetryFor}, true, nil}, nil
 }
 
 // WithTimeout returns a client on the same connections that waits this long for the answer of one node. The timeout
@@ -202,7 +210,11 @@ func (c *Client) atLeastQuorum() *Client {
 }
 
 func (c *Client) newRequest(path string) *request {
-	return &request{path: path, query: url.Values{"consistency": {string(c.consistency)}}, header: http.Header{}}
+	query := url.Values{"consistency": {string(c.consistency)}}
+	if c.at != nil {
+		query.Set("at", *c.at)
+	}
+	return &request{path: path, query: query, header: http.Header{}}
 }
 
 // newWrite returns the request for a write of one key, whose options must be among those that are allowed.
@@ -233,6 +245,9 @@ func (c *Client) writeVersion(ctx context.Context, r *request) (string, error) {
 func (c *Client) send(ctx context.Context, r *request) (*answer, error) {
 	if c.limits.timeout <= 0 {
 		return nil, invalid("the timeout must be above zero")
+	}
+	if c.at != nil && *c.at == "" {
+		return nil, invalid("the moment of a snapshot is empty")
 	}
 	if c.hasReceipts && r.needsReceipt() {
 		return c.cluster.sendOnce(ctx, r, c.limits)

@@ -4,9 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"net"
-	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 )
@@ -25,7 +23,6 @@ const (
 // A cluster has what the copies of a client share, and chooses the node for each attempt.
 type cluster struct {
 	config Config
-	header http.Header
 	pool   pool
 	queues *queues
 	budget retryBudget
@@ -42,15 +39,13 @@ type cluster struct {
 }
 
 func newCluster(config Config) (*cluster, error) {
-	header := http.Header{"Accept": {"application/json"}}
-	token := strings.TrimSpace(config.Token)
-	if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return nil, invalid("the token must consist of printable ASCII characters without spaces")
+	if _, failure := trimToken(config.Token); failure != nil {
+		return nil, failure
 	}
-	if token != "" {
-		header.Set("Authorization", "Bearer "+token)
+	if config.Token != "" && config.TokenFunc != nil {
+		return nil, invalid("a client takes Token or TokenFunc, but not both")
 	}
-	c := &cluster{config: config, header: header, queues: newQueues(), rebalancedAt: now()}
+	c := &cluster{config: config, queues: newQueues(), rebalancedAt: now()}
 	c.pool.lookup = net.DefaultResolver.LookupHost
 	c.turns.byKey = map[string]*turn{}
 	c.open, c.cancelOpen = context.WithCancelCause(context.Background())
@@ -83,7 +78,7 @@ func (c *cluster) setNodes(addresses []string) error {
 		}
 	}
 	for _, e := range wanted {
-		nodes = append(nodes, &node{endpoint: e, header: c.header, pool: &c.pool})
+		nodes = append(nodes, &node{endpoint: e, config: &c.config, pool: &c.pool})
 	}
 	c.nodes = nodes
 	return nil

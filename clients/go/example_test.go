@@ -107,8 +107,8 @@ func ExampleClient_Lock() {
 	}
 	defer lease.Release(ctx)
 
-	// The work ends with the lease's context. Give the token to a resource that can refuse earlier holders.
-	if _, err := kv.Put(lease.Context(), "report", []byte("written under "+lease.Token())); err != nil {
+	// The work ends with the lease's context. The guard stops a holder that has not noticed that yet.
+	if _, err := kv.Transaction(lease.Context(), lease.Guard(), kvstore.PutItem("report", []byte("done"))); err != nil {
 		log.Print(err)
 		return
 	}

@@ -40,6 +40,7 @@ func scheduleOf(ttl time.Duration) (schedule, error) {
 // A Lease is a lock that is held, or one term of a leader. It is renewed until it is released or lost.
 type Lease struct {
 	token  string
+	guard  Item
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	// renewing is closed when the renewals have ended. Until then, only they use the claim.
@@ -65,6 +66,7 @@ type leaseKey struct{ *Lease }
 // startLease begins to renew a row whose request was sent at since.
 func (c *Client) startLease(ctx, open context.Context, row Row, s schedule, since instant) *Lease {
 	l := &Lease{token: row.Version, claim: c.newClaim(row, s), renewing: make(chan struct{})}
+	l.guard = GetItem(row.Key, IfValue(string(row.Value)))
 	l.ctx, l.cancel = alsoUntil(context.WithValue(context.WithoutCancel(ctx), leaseKey{l}, true), open)
 	go l.keep(since)
 	return l
@@ -80,6 +82,12 @@ func (l *Lease) Context() context.Context {
 // compared as text. A resource that refuses tokens below one that it has seen is safe from a holder that was paused.
 func (l *Lease) Token() string {
 	return l.token
+}
+
+// Guard returns an item that lets a transaction apply only while this lease holds its key, across all renewals.
+// Otherwise the transaction fails with [ErrConditionFailed].
+func (l *Lease) Guard() Item {
+	return l.guard
 }
 
 // Release cancels the lease's context and deletes its key, so end your work first. It returns [ErrLeaseLost] if the

@@ -104,6 +104,27 @@ func TestCandidatesWithOneNameAreToldApart(t *testing.T) {
 	wantEnd(t, next, ErrClosed)
 }
 
+func TestAGuardHoldsForOneWholeTerm(t *testing.T) {
+	kv := clientOf(t, realNode(t))
+	renewing := busy
+	renewing.renewAfter = 50 * time.Millisecond
+	lease, key := hold(t, kv, renewing)
+	write := func(l *Lease) error { return errorOf(kv.Transaction(ctx, l.Guard(), IncrItem(key+"/count", 1))) }
+	eventually(t, func() bool { return must(kv.Get(ctx, key)).Version != lease.Token() })
+	wantError(t, write(lease))
+	wantError(t, lease.Release(ctx))
+	wantError(t, write(lease), ErrConditionFailed)
+
+	first := must(kv.Lock(ctx, key, time.Hour))
+	wantError(t, first.Release(ctx))
+	second := must(kv.Lock(ctx, key, time.Hour))
+	wantError(t, write(first), ErrConditionFailed)
+	wantError(t, write(second))
+	wantError(t, errorOf(kv.Transaction(ctx, DeleteItem(key+"/count", IfValue("1")))), ErrConditionFailed)
+	wantError(t, errorOf(kv.Transaction(ctx, DeleteItem(key+"/count", IfValue("2")))))
+	wantError(t, kv.Batch(ctx, []Item{DeleteItem(key, IfValue(""))}), ErrInvalid)
+}
+
 func TestAWaiterGetsTheLockOfAHolderThatHasDied(t *testing.T) {
 	kv, key := clientOf(t, realNode(t)), newKey(t)
 	must(kv.Put(ctx, key, []byte("dead"), TTL(300*time.Millisecond)))

@@ -29,7 +29,7 @@ var (
 // A node is one server of the cluster. It makes single attempts of requests.
 type node struct {
 	endpoint
-	header    http.Header
+	config    *Config
 	pool      *pool
 	isRemoved atomic.Bool
 	// firstAddress is the index of the address of the node's name with which a dial begins.
@@ -124,7 +124,18 @@ type attempt struct {
 // send makes one attempt of a request. An answer that is no success becomes an error. Unless onData is nil, it is
 // called whenever a part of the response arrives.
 func (n *node) send(ctx context.Context, r *request, l limits, onData func()) (*answer, *Error) {
+	header, failure := n.config.header(ctx)
+	if failure != nil {
+		return nil, failure
+	}
 	a := n.begin(r, l)
+	answer, failure := a.run(ctx, header, onData)
+	a.report(ctx, failure)
+	return answer, failure
+}
+
+func (a *attempt) run(ctx context.Context, header http.Header, onData func()) (*answer, *Error) {
+	n, r := a.node, a.request
 	defer a.stopWaiting()
 	c, failure := a.connect(ctx)
 	if failure != nil {
@@ -134,11 +145,11 @@ func (n *node) send(ctx context.Context, r *request, l limits, onData func()) (*
 		n.pool.put(n, c)
 		return nil, unavailable("the request was not sent", err)
 	}
-	if l.outlivesCaller {
+	if a.limits.outlivesCaller {
 		ctx = context.WithoutCancel(ctx)
 	}
 	c.onData = onData
-	answer, err := a.exchange(ctx, c)
+	answer, err := a.exchange(ctx, c, header)
 	if err != nil {
 		if a.hasDialed && !r.isWatch && contextErr(ctx) != nil && context.Cause(ctx) != ErrClosed {
 			n.pool.dialSpare(n)
@@ -204,10 +215,10 @@ func (a *attempt) connect(ctx context.Context) (*conn, *Error) {
 
 // exchange sends the request and reads its answer. Then it returns the connection to the pool, or resets it. The
 // answer of a watch keeps the connection instead.
-func (a *attempt) exchange(ctx context.Context, c *conn) (*answer, error) {
+func (a *attempt) exchange(ctx context.Context, c *conn, header http.Header) (*answer, error) {
 	n := a.node
 	stop := context.AfterFunc(ctx, c.reset)
-	response, err := c.send(a.request.toHTTP(n.host, n.header), a.limits.timeout)
+	response, err := c.send(a.request.toHTTP(n.host, header), a.limits.timeout)
 	var result *answer
 	if err == nil {
 		date := response.Header.Get("Date")

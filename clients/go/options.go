@@ -58,6 +58,15 @@ func If(condition Condition) Option {
 	return Option{name: "If", parameter: "if", value: string(condition)}
 }
 
+// IfValue applies a transaction only if the key of its item has exactly this value, which must be UTF-8. Otherwise the
+// error is [ErrConditionFailed].
+func IfValue(text string) Option {
+	if !utf8.ValidString(text) {
+		return Option{err: invalid("the value in a condition must be UTF-8")}
+	}
+	return Option{name: "IfValue", parameter: "if_value", value: text}
+}
+
 // TTL lets a value expire after this time, which is from 100 ms to 10 years, or [Forever].
 func TTL(ttl time.Duration) Option {
 	if ttl < time.Millisecond {

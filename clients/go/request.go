@@ -30,8 +30,9 @@ type request struct {
 
 var readyRequest = &request{path: "/ready"}
 
-func (r *request) toHTTP(host string, common http.Header) *http.Request {
-	out := &http.Request{Method: http.MethodGet, Header: common.Clone()}
+// toHTTP adds the request's own headers to those that it is given.
+func (r *request) toHTTP(host string, header http.Header) *http.Request {
+	out := &http.Request{Method: http.MethodGet, Header: header}
 	out.URL = &url.URL{Host: host, Path: r.path, RawQuery: r.query.Encode()}
 	maps.Copy(out.Header, r.header)
 	if r.isWrite || r.body != nil {

@@ -17,22 +17,22 @@ type Item struct {
 	options []Option
 }
 
-// GetItem reads a key. It takes [If].
+// GetItem reads a key. It takes [If] and [IfValue].
 func GetItem(key string, options ...Option) Item {
 	return Item{key: key, options: options}
 }
 
-// PutItem writes a value, which may be empty. It takes [If], [TTL], [ExpiresAt] and [KeepTTL].
+// PutItem writes a value, which may be empty. It takes [If], [IfValue], [TTL], [ExpiresAt] and [KeepTTL].
 func PutItem(key string, value []byte, options ...Option) Item {
 	return Item{key, "base64", base64.StdEncoding.EncodeToString(value), options}
 }
 
-// DeleteItem deletes a key. It takes [If].
+// DeleteItem deletes a key. It takes [If] and [IfValue].
 func DeleteItem(key string, options ...Option) Item {
 	return Item{key, "delete", true, options}
 }
 
-// IncrItem adds to a counter. It takes [If], [Min] and [Max], and for a new counter [TTL] or [ExpiresAt].
+// IncrItem adds to a counter. It takes [If], [IfValue], [Min] and [Max], and for a new counter [TTL] or [ExpiresAt].
 func IncrItem(key string, by int64, options ...Option) Item {
 	return Item{key, "by", by, options}
 }
@@ -48,10 +48,10 @@ func (i Item) fields() map[string]any {
 // The options that the items of each action take. A batch takes no other actions.
 var (
 	transactionOptions = map[string][]string{
-		"":       {"If"},
-		"delete": {"If"},
-		"base64": {"If", "TTL", "ExpiresAt", "KeepTTL"},
-		"by":     {"If", "Min", "Max", "TTL", "ExpiresAt"},
+		"":       {"If", "IfValue"},
+		"delete": {"If", "IfValue"},
+		"base64": {"If", "IfValue", "TTL", "ExpiresAt", "KeepTTL"},
+		"by":     {"If", "IfValue", "Min", "Max", "TTL", "ExpiresAt"},
 	}
 	batchOptions = map[string][]string{"delete": {}, "base64": {"TTL", "ExpiresAt"}}
 )

@@ -4,11 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
-
 use crate::cluster::{Cluster, Timeouts};
+use crate::hooks::{Hooks, Token, authorization};
 use crate::node::NodeOptions;
-use crate::{Client, Consistency, Error};
+use crate::{Attempt, Client, Consistency, Error};
 
 const DEFAULT_TIMEOUTS: Timeouts = Timeouts { timeout: Duration::from_secs(10), retry_for: Duration::from_secs(30) };
 const DEFAULT_MAX_CALLS: usize = 10_000;
@@ -29,7 +28,7 @@ const DEFAULT_MAX_CALLS: usize = 10_000;
 #[must_use]
 pub struct ClientBuilder {
     nodes: Vec<String>,
-    token: String,
+    hooks: Hooks,
     consistency: Consistency,
     timeouts: Timeouts,
     max_calls: usize,
@@ -41,7 +40,7 @@ impl ClientBuilder {
     pub(crate) fn new(nodes: Vec<String>) -> Self {
         Self {
             nodes,
-            token: String::new(),
+            hooks: Hooks { token: Token::Fixed(String::new()), headers: None, on_attempt: None },
             consistency: Consistency::default(),
             timeouts: DEFAULT_TIMEOUTS,
             max_calls: DEFAULT_MAX_CALLS,
@@ -52,7 +51,29 @@ impl ClientBuilder {
 
     /// Sets the access token. White space around it is removed, and an empty one counts as none.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = token.into();
+        self.hooks.token = Token::Fixed(token.into());
+        self
+    }
+
+    /// Takes the access token for each attempt from a function, so that it can change. The function must not block.
+    pub fn token_fn(mut self, token: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.hooks.token = Token::Changing(Arc::new(token));
+        self
+    }
+
+    /// Adds the names and values that a function returns to the headers of each attempt, such as `traceparent`. The
+    /// function must not block. It runs in the task of the call, so it can read that one's span.
+    pub fn headers_fn<H>(mut self, headers: impl Fn() -> H + Send + Sync + 'static) -> Self
+    where
+        H: IntoIterator<Item = (String, String)>,
+    {
+        self.hooks.headers = Some(Arc::new(move || headers().into_iter().collect()));
+        self
+    }
+
+    /// Calls a function after each attempt, as for a log or metrics. The function must not block.
+    pub fn on_attempt(mut self, on_attempt: impl Fn(Attempt<'_>) + Send + Sync + 'static) -> Self {
+        self.hooks.on_attempt = Some(Arc::new(on_attempt));
         self
     }
 
@@ -98,29 +119,18 @@ impl ClientBuilder {
         if self.timeouts.timeout.is_zero() || self.max_calls == 0 {
             return Err(Error::invalid_argument("timeout and max_calls must be above zero"));
         }
-        let options = NodeOptions { headers: self.headers()?, ca_pem: self.ca_pem, identity_pem: self.identity_pem };
+        if let Token::Fixed(token) = &self.hooks.token {
+            authorization(token)?;
+        }
+        let options = NodeOptions { hooks: self.hooks, ca_pem: self.ca_pem, identity_pem: self.identity_pem };
         let cluster = Cluster::new(&self.nodes, options, self.max_calls)?;
         Ok(Client {
             cluster: Arc::new(cluster),
             consistency: self.consistency,
             timeouts: self.timeouts,
             has_receipts: true,
+            at: None,
         })
-    }
-
-    fn headers(&self) -> Result<HeaderMap, Error> {
-        let mut headers = HeaderMap::new();
-        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        let token = self.token.trim();
-        if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Error::invalid_argument("the token must consist of printable ASCII characters without spaces"));
-        }
-        if !token.is_empty() {
-            let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(Error::invalid_argument)?;
-            value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
-        }
-        Ok(headers)
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, Timeouts};
 use crate::request::{Answer, Request};
-use crate::row::rows_of;
+use crate::row::{row_of, rows_of};
 use crate::transaction::{self, Item, ItemResult};
 use crate::{Batch, ClientBuilder, Consistency, Delete, Error, Expire, Incr, Put, Row, Scan, Ttl, Watch};
 
@@ -22,6 +22,8 @@ pub struct Client {
     pub(crate) consistency: Consistency,
     pub(crate) timeouts: Timeouts,
     pub(crate) has_receipts: bool,
+    /// The moment of a [`Snapshot`](crate::Snapshot), or `None` for the present.
+    pub(crate) at: Option<Arc<str>>,
 }
 
 impl Client {
@@ -80,12 +82,7 @@ impl Client {
     /// Reads a key. Returns `None` if it has no value.
     pub async fn get(&self, key: impl AsRef<str>) -> Result<Option<Row>, Error> {
         let key = key.as_ref().to_owned();
-        let request = self.read("/get").with("key", &key);
-        let answer = match self.send(&request).await {
-            Err(error) if error.code() == Some("not_found") => return Ok(None),
-            result => result?,
-        };
-        Ok(Some(Row { key, version: answer.version()?, ttl: answer.seconds("x-kv-ttl"), value: answer.body }))
+        row_of(&key, self.send(&self.read("/get").with("key", &key)).await)
     }
 
     /// Reads up to 1,000 keys in one request, and returns the rows of those that have a value.
@@ -223,10 +220,10 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
-        Watch::new(self, prefix.as_ref())
+        Watch::new(self, "prefix", prefix.as_ref())
     }
 
-    /// Ends the watches and retries of all clones, and closes the idle connections. A later call opens a new one.
+    /// Ends the watches, leases and retries of all clones, and closes the idle connections. A later call opens a new one.
     ///
     /// This is optional. Unlike dropping its future, it lets a write that is under way report its outcome.
     pub fn close(&self) {
@@ -234,6 +231,9 @@ impl Client {
     }
 
     pub(crate) async fn send(&self, request: &Request) -> Result<Answer, Error> {
+        if self.at.as_deref() == Some("") {
+            return Err(Error::invalid_argument("the moment of a snapshot is empty"));
+        }
         if self.has_receipts && request.needs_receipt() {
             return self.cluster.send_once(request, self.timeouts).await;
         }
@@ -241,7 +241,11 @@ impl Client {
     }
 
     pub(crate) fn read(&self, path: &'static str) -> Request {
-        Request::read(path).with("consistency", self.consistency.encode())
+        let request = Request::read(path).with("consistency", self.consistency.encode());
+        match &self.at {
+            Some(moment) => request.with("at", moment),
+            None => request,
+        }
     }
 
     pub(crate) fn write(&self, path: &'static str) -> Request {

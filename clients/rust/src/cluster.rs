@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::Error;
 use crate::hedge::{HedgeBudget, OVERDUE_AFTER};
 use crate::key_queues::{KeyQueues, Place};
+use crate::lock::Turns;
 use crate::node::{Node, NodeOptions, lock};
 use crate::patience::Patience;
 use crate::request::{Answer, Request};
@@ -52,6 +53,7 @@ pub(crate) struct Cluster {
     patience: Patience,
     budget: Mutex<RetryBudget>,
     pub(crate) hedges: Mutex<HedgeBudget>,
+    pub(crate) turns: Turns,
     rebalanced_at: Mutex<Instant>,
     closing: watch::Sender<()>,
 }
@@ -69,6 +71,7 @@ impl Cluster {
             patience: Patience::default(),
             budget: Mutex::new(RetryBudget::new(Instant::now())),
             hedges: Mutex::new(HedgeBudget::new(Instant::now())),
+            turns: Turns::default(),
             rebalanced_at: Mutex::new(Instant::now()),
             closing: watch::Sender::new(()),
         })
@@ -354,7 +357,7 @@ impl Probe {
     /// Returns true if the node is ready.
     async fn run(self, timeout: Duration) -> bool {
         let request = Request::probe();
-        let reply = Arc::clone(&self.node).ask(&request, timeout, || ()).await;
+        let reply = self.node.ask(&request, timeout, || ()).await;
         reply.and_then(|reply| reply.into_answer(&request)).is_ok()
     }
 }

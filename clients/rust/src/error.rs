@@ -80,6 +80,12 @@ pub enum Error {
         /// A description for people.
         message: String,
     },
+    /// A [`Lease`](crate::Lease) was not renewed in time, or somebody else has written its key.
+    #[non_exhaustive]
+    LeaseLost {
+        /// A description for people.
+        message: String,
+    },
 }
 
 #[derive(Default, Deserialize)]
@@ -98,7 +104,7 @@ impl Error {
             | Error::Refused { code, .. }
             | Error::Unavailable { code, .. }
             | Error::UnknownOutcome { code, .. } => code.as_deref(),
-            Error::InvalidArgument { .. } | Error::Decode { .. } => None,
+            Error::InvalidArgument { .. } | Error::Decode { .. } | Error::LeaseLost { .. } => None,
         }
     }
 
@@ -179,6 +185,11 @@ impl Error {
         Error::Decode { message: message.to_string() }
     }
 
+    /// Returns an [`Error::LeaseLost`].
+    pub fn lease_lost(message: impl ToString) -> Error {
+        Error::LeaseLost { message: message.to_string() }
+    }
+
     /// Sets the [`code`](Error::code), if this kind of error has one.
     #[must_use]
     pub fn with_code(mut self, new_code: impl Into<String>) -> Error {
@@ -187,7 +198,7 @@ impl Error {
             | Error::Refused { code, .. }
             | Error::Unavailable { code, .. }
             | Error::UnknownOutcome { code, .. } => *code = Some(new_code.into()),
-            Error::InvalidArgument { .. } | Error::Decode { .. } => {}
+            Error::InvalidArgument { .. } | Error::Decode { .. } | Error::LeaseLost { .. } => {}
         }
         self
     }
@@ -202,6 +213,7 @@ impl fmt::Display for Error {
             Error::UnknownOutcome { message, .. } => write!(f, "unknown outcome: {message}"),
             Error::InvalidArgument { message } => write!(f, "invalid argument: {message}"),
             Error::Decode { message } => write!(f, "cannot decode: {message}"),
+            Error::LeaseLost { message } => write!(f, "lease lost: {message}"),
         }
     }
 }

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use hyper::HeaderMap;
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue};
 use tokio::runtime::Handle;
@@ -18,6 +19,7 @@ use crate::connection::{Connection, within};
 use crate::dial::{Resolver, connect_to_any};
 use crate::endpoint::Endpoint;
 use crate::health::Health;
+use crate::hooks::{Hooks, Report};
 use crate::pool::{IDLE_TIMEOUT, Pool};
 use crate::request::{Answer, Request};
 use crate::tls::Tls;
@@ -29,7 +31,7 @@ const BACKGROUND_DIALS_MAX: usize = 64;
 
 /// What all nodes of a client have in common.
 pub(crate) struct NodeOptions {
-    pub(crate) headers: HeaderMap,
+    pub(crate) hooks: Hooks,
     pub(crate) ca_pem: Option<Vec<u8>>,
     pub(crate) identity_pem: Option<Vec<u8>>,
 }
@@ -50,7 +52,7 @@ impl NodeOptions {
             if endpoint.is_https && tls.is_none() {
                 tls = Some(Tls::new(self.ca_pem.as_deref(), self.identity_pem.as_deref())?);
             }
-            nodes.push(Arc::new(Node::new(endpoint, tls.clone(), self.headers.clone())?));
+            nodes.push(Arc::new(Node::new(endpoint, tls.clone(), self.hooks.clone())?));
         }
         fastrand::shuffle(&mut nodes);
         Ok(nodes)
@@ -60,7 +62,8 @@ impl NodeOptions {
 pub(crate) struct Node {
     pub(crate) endpoint: Endpoint,
     tls: Option<Tls>,
-    headers: HeaderMap,
+    host: HeaderValue,
+    pub(crate) hooks: Hooks,
     health: Mutex<Health>,
     pub(crate) resolver: Resolver,
     background_dials: Arc<Semaphore>,
@@ -98,13 +101,14 @@ impl Reply {
 }
 
 impl Node {
-    fn new(endpoint: Endpoint, tls: Option<Tls>, mut headers: HeaderMap) -> Result<Node, Error> {
-        headers.insert(HOST, HeaderValue::from_str(&endpoint.name).map_err(Error::invalid_argument)?);
+    fn new(endpoint: Endpoint, tls: Option<Tls>, hooks: Hooks) -> Result<Node, Error> {
+        let host = HeaderValue::from_str(&endpoint.name).map_err(Error::invalid_argument)?;
         let tls = if endpoint.is_https { tls } else { None };
         Ok(Node {
             endpoint,
             tls,
-            headers,
+            host,
+            hooks,
             health: Mutex::default(),
             resolver: Resolver::default(),
             background_dials: Arc::new(Semaphore::new(BACKGROUND_DIALS_MAX)),
@@ -122,20 +126,35 @@ impl Node {
 
     /// Sends a request, and reads its response. `on_progress` is called whenever a part of that arrives.
     pub(crate) async fn ask(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         request: &Request,
         timeout: Duration,
         on_progress: impl Fn(),
     ) -> Result<Reply, Error> {
-        let mut http = request.to_http(&self.headers)?;
+        let mut headers = self.hooks.headers()?;
+        headers.insert(HOST, self.host.clone());
         if let Some(repeats) = &request.repeats {
-            http.headers_mut().insert("x-kv-until", repeats.until_ms(&self).into());
+            headers.insert("x-kv-until", repeats.until_ms(self).into());
         }
+        let http = request.to_http(headers)?;
+        let report = Report::begin(self, request);
+        let result = self.exchange(request, http, timeout, on_progress).await;
+        report.finish(&result);
+        result
+    }
+
+    async fn exchange(
+        self: &Arc<Self>,
+        request: &Request,
+        http: hyper::Request<Full<Bytes>>,
+        timeout: Duration,
+        on_progress: impl Fn(),
+    ) -> Result<Reply, Error> {
         // A caller who leaves resets its connection. If its deadline fits a handshake or a request, but not both, the
         // next caller would do the same, unless a spare connection is opened for it.
         let (mut connection, spare) = match self.pool.take() {
             Some(connection) => (connection, None),
-            None => (self.connect(timeout).await?, Some(Dial::new(&self))),
+            None => (self.connect(timeout).await?, Some(Dial::new(self))),
         };
         let exchange = async {
             let (head, mut rest) = connection.send(http).await?.into_parts();
@@ -155,7 +174,7 @@ impl Node {
         let may_have_written = request.is_write && connection.has_open_request();
         let (answer, rest) = result.map_err(|cause| self.no_answer(cause, may_have_written, Some(answers_before)))?;
         self.health().record_answer(answer.header("date"));
-        Ok(Reply { node: self, connection, answer, rest })
+        Ok(Reply { node: Arc::clone(self), connection, answer, rest })
     }
 
     /// Ranks the node behind those that have failed before.

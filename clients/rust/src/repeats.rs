@@ -39,7 +39,7 @@ impl Cluster {
         };
         let repeats = Arc::new(Repeats { duration, until_ms: AtomicU64::new(0), is_in_doubt: AtomicBool::new(false) });
         let mut repeated = request.clone();
-        repeated.idempotency_key.get_or_insert_with(random_key);
+        repeated.idempotency_key.get_or_insert_with(random_id);
         repeated.repeats = Some(Arc::clone(&repeats));
         let error = match self.send(&repeated, timeouts).await {
             Ok(answer) => return Ok(answer),
@@ -87,7 +87,7 @@ impl Repeats {
 
 /// The program may have seeded `fastrand`, whereas `RandomState` has 128 bits from the operating system. The time and
 /// the process tell forks apart, which inherit those bits.
-fn random_key() -> String {
+pub(crate) fn random_id() -> String {
     let state = RandomState::new();
     let [high, low] = [0, 1].map(|half| state.hash_one((half, SystemTime::now(), std::process::id())));
     format!("{high:016x}{low:016x}")

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::header::CONTENT_LENGTH;
 use hyper::{HeaderMap, Method};
 
 use crate::Error;
@@ -13,7 +14,7 @@ use crate::repeats::Repeats;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
-    path: &'static str,
+    pub(crate) path: &'static str,
     query: BTreeMap<&'static str, String>,
     body: Bytes,
     pub(crate) is_write: bool,
@@ -74,20 +75,21 @@ impl Request {
         self
     }
 
-    pub(crate) fn to_http(&self, headers: &HeaderMap) -> Result<hyper::Request<Full<Bytes>>, Error> {
+    /// Adds the request's own headers to those that it is given.
+    pub(crate) fn to_http(&self, mut headers: HeaderMap) -> Result<hyper::Request<Full<Bytes>>, Error> {
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.query).finish();
         let mut http = hyper::Request::builder().uri(format!("{}?{query}", self.path));
         if self.is_write || !self.body.is_empty() {
             // hyper leaves out a length of 0, which some proxies require of a POST.
-            http = http.method(Method::POST).header("content-length", self.body.len());
-        }
-        for (name, value) in headers {
-            http = http.header(name, value);
+            headers.insert(CONTENT_LENGTH, self.body.len().into());
+            http = http.method(Method::POST);
         }
         if let Some(key) = &self.idempotency_key {
-            http = http.header("idempotency-key", key);
+            headers.insert("idempotency-key", key.try_into().map_err(Error::invalid_argument)?);
         }
-        http.body(Full::new(self.body.clone())).map_err(Error::invalid_argument)
+        let mut http = http.body(Full::new(self.body.clone())).map_err(Error::invalid_argument)?;
+        *http.headers_mut() = headers;
+        Ok(http)
     }
 }
 

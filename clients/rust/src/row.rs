@@ -70,6 +70,16 @@ impl RowFields {
     }
 }
 
+/// Decodes the result of a request to `/get`.
+pub(crate) fn row_of(key: &str, result: Result<Answer, Error>) -> Result<Option<Row>, Error> {
+    let answer = match result {
+        Err(error) if error.code() == Some("not_found") => return Ok(None),
+        result => result?,
+    };
+    let (version, ttl) = (answer.version()?, answer.seconds("x-kv-ttl"));
+    Ok(Some(Row { key: key.to_owned(), value: answer.body, version, ttl }))
+}
+
 /// Decodes an answer with one line for each row.
 pub(crate) fn rows_of(answer: &Answer) -> Result<Vec<Row>, Error> {
     let now = node_time(answer);

@@ -52,6 +52,11 @@ impl Item {
         self.with("if", condition.encode())
     }
 
+    /// Applies the transaction only if this key has exactly this value.
+    pub fn if_value(self, text: impl AsRef<str>) -> Item {
+        self.with("if_value", text.as_ref())
+    }
+
     /// Sets the time to live of a value, or of a counter that this item creates.
     pub fn ttl(self, ttl: impl Into<Ttl>) -> Item {
         self.with("ttl", ttl.into().encode())
@@ -86,7 +91,7 @@ impl Item {
         let json = self.json.as_ref().map_err(Error::clone)?;
         let has = |name| json.get(name).is_some();
         let is_write = has("base64") || has("delete");
-        if !is_write || has("if") || has("min") || has("max") {
+        if !is_write || has("if") || has("if_value") || has("min") || has("max") {
             return Err(Error::invalid_argument(
                 "a batch takes only puts and deletions without conditions; use a transaction",
             ));

@@ -63,8 +63,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(client: &Client, prefix: &str) -> Self {
-        Self { cluster: Arc::clone(&client.cluster), request: Request::read("/watch").with("prefix", prefix) }
+    /// `parameter` is `prefix` or `key`.
+    pub(crate) fn new(client: &Client, parameter: &'static str, keys: &str) -> Self {
+        Self { cluster: Arc::clone(&client.cluster), request: Request::read("/watch").with(parameter, keys) }
     }
 
     /// Resumes an earlier watch at the token of an [`Event::Checkpoint`].

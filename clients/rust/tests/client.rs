@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -20,14 +21,18 @@ async fn listen() -> TestResult<(TcpListener, String)> {
     Ok((listener, address))
 }
 
-/// Accepts a connection, and reads the head of a request.
 async fn receive(listener: &TcpListener) -> TestResult<TcpStream> {
+    Ok(receive_head(listener).await?.0)
+}
+
+/// Accepts a connection, and reads the head of a request.
+async fn receive_head(listener: &TcpListener) -> TestResult<(TcpStream, String)> {
     let (mut socket, _) = tokio::time::timeout(Duration::from_secs(60), listener.accept()).await??;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(socket.read_u8().await?);
     }
-    Ok(socket)
+    Ok((socket, String::from_utf8(head)?))
 }
 
 #[tokio::test]
@@ -191,5 +196,79 @@ fn debug_output_has_no_token() -> TestResult {
     let builder = Client::builder(["localhost:8081"]).token("secret");
     let put = builder.clone().build()?.put("a", "");
     assert!(!format!("{builder:?} {put:?}").contains("secret"));
+    Ok(())
+}
+
+/// Answers a request on a new connection, and returns its head.
+async fn answer(listener: &TcpListener, status_and_fields: &str) -> TestResult<String> {
+    let (mut socket, head) = receive_head(listener).await?;
+    socket.write_all(format!("HTTP/1.1 {status_and_fields}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
+    Ok(head)
+}
+
+#[tokio::test]
+async fn each_attempt_gets_a_token_and_headers_and_is_reported() -> TestResult {
+    let (listener, address) = listen().await?;
+    let tokens = Mutex::new(vec!["not valid", "last", " new\n", "old"]);
+    let (reporter, reports) = mpsc::channel();
+    let kv = Client::builder([&address])
+        .token_fn(move || tokens.lock().unwrap().pop().unwrap().to_owned())
+        .headers_fn(|| [("traceparent".into(), "trace-1".into()), ("accept".into(), "text/html".into())])
+        .on_attempt(move |attempt| {
+            reporter.send((format!("{}{}", attempt.node, attempt.path), attempt.error.cloned())).unwrap();
+        })
+        .build()?;
+    let write = tokio::spawn(kv.delete("a").into_future());
+    for (status, token) in [("429 Too Many Requests", "old"), ("200 OK", "new")] {
+        let head = answer(&listener, status).await?;
+        assert!(head.contains(&format!("authorization: Bearer {token}\r\n")), "{head}");
+        assert!(head.contains("traceparent: trace-1\r\n") && !head.contains("text/html"), "{head}");
+    }
+    write.await??;
+    assert!(kv.delete("a").into_future().now_or_never().is_none());
+    assert!(matches!(kv.delete("a").await, Err(Error::InvalidArgument { .. })));
+
+    let (targets, errors): (Vec<_>, Vec<_>) = reports.try_iter().unzip();
+    assert_eq!(targets, vec![format!("{address}/delete"); 3]);
+    assert!(matches!(errors[..2], [Some(Error::Unavailable { .. }), None]));
+    assert_eq!(errors[2].as_ref().and_then(Error::code), Some("cancelled"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_extra_header_cannot_break_a_request() -> TestResult {
+    let (_listener, address) = listen().await?;
+    for (name, value) in [("a b", "1"), ("a", "1\r\nb: 2"), ("Content-Length", "1")] {
+        let kv = Client::builder([&address]).headers_fn(move || [(name.into(), value.into())]).build()?;
+        assert!(matches!(kv.get("a").await, Err(Error::InvalidArgument { .. })));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_read_of_a_snapshot_names_its_moment() -> TestResult {
+    let (listener, address) = listen().await?;
+    let kv = Client::new([address])?;
+    assert!(matches!(kv.at("").get("a").await, Err(Error::InvalidArgument { .. })));
+    let past = kv.at("-10m");
+    let reads = tokio::spawn(async move {
+        past.get("a").await?;
+        past.scan("").stream().try_next().await?;
+        kv.get("a").await
+    });
+    for is_past in [true, true, false] {
+        assert_eq!(answer(&listener, "200 OK\r\nX-KV-Version: 1").await?.contains("?at=-10m&"), is_past);
+    }
+    reads.await??;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_mirror_fails_if_its_watch_is_refused() -> TestResult {
+    let (listener, address) = listen().await?;
+    let kv = Client::new([address])?;
+    let mirror = tokio::spawn(async move { kv.mirror("").await });
+    answer(&listener, "403 Forbidden").await?;
+    assert!(matches!(mirror.await?, Err(Error::Refused { status: 403, .. })));
     Ok(())
 }

@@ -40,7 +40,7 @@ fn the_tests_and_examples_of_the_go_module_pass() {
         return;
     }
     let dir = scratch();
-    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let node = Node::start(dir.path(), &[("HISTORY", "1h")], &["-cores", "1"]);
     let mut go = with_go("go", MODULE);
     go.env("KVSTORE_TEST_NODE", peer_list(&[node.port])).env("KVSTORE_BIN", program());
     go.run("test -vet=off -count=1 ./...").exits(0);

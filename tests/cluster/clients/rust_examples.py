@@ -1,5 +1,9 @@
-"""rust_examples.py FOLDER NODES: runs the programs of clients/rust/examples, which were built into FOLDER."""
+"""rust_examples.py FOLDER NODES: runs the programs of clients/rust/examples, which were built into FOLDER.
 
+It also runs those tests of the Rust client that need nodes.
+"""
+
+import os
 import signal
 import subprocess
 import sys
@@ -7,6 +11,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from queue import SimpleQueue
 
 from kvstore import Client, UnknownOutcome
@@ -32,6 +37,13 @@ def order(nodes, product, order_id):
     """Returns what the program has printed."""
     command = [f"{FOLDER}/order", ",".join(nodes), product, order_id]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
+
+
+def tests_that_need_nodes():
+    settings = {"KVSTORE_TEST_NODES": ",".join(NODES), "CARGO_TARGET_DIR": str(Path(FOLDER).parents[1])}
+    command = ["cargo", "test", "--locked", "--test", "real_nodes", "--", "--ignored", "--test-threads=4"]
+    crate = Path(__file__).parents[3] / "clients/rust"
+    subprocess.run(command, cwd=crate, env=os.environ | settings, stdout=sys.stderr, check=True)
 
 
 def orders():
@@ -101,6 +113,7 @@ def leaders(stack):
 
 signal.signal(signal.SIGALRM, lambda *_: sys.exit("the time limit is over"))
 signal.alarm(TIME_LIMIT_SECONDS)
+tests_that_need_nodes()
 orders()
 with ExitStack() as candidates:
     leaders(candidates)
