@@ -307,7 +307,7 @@ class Service:
     """Makes calls at a fixed rate, each in a thread of its own, so that a slow one holds up no other."""
 
     def __init__(self, language: str) -> None:
-        sys.path += [str(ROOT / "clients/python"), str(ROOT / "tests/cluster/clients")]
+        sys.path += [str(ROOT / path) for path in ["clients/python", "target/python-packages", "tests/cluster/clients"]]
         self.module = importlib.import_module("kvstore")
         drivers = importlib.import_module("drivers")
         kind = self.module.Client if language == "python" else getattr(drivers, f"{language.title()}Client")

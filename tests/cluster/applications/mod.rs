@@ -6,14 +6,25 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use crate::node::real_clients::{is_installed, runs};
+use crate::node::real_clients::is_installed;
 use crate::process::finish;
 use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, peer_list};
 
 const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/scenarios.py");
 
+/// Lets the Python programs of a command import the client, and the packages that `.ci/install` has fetched.
+pub(super) fn with_python_client(program: &str) -> Command {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let mut command = Command::new(program);
+    command.env("PYTHONPATH", format!("{root}/clients/python:{root}/target/python-packages"));
+    command.env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+}
+
 pub(super) fn has_python() -> bool {
-    is_installed("Python 3.10", runs("python3", &["-c", "import sys; assert sys.version_info >= (3, 10)"]))
+    let check = "import sys, httptools; assert sys.version_info >= (3, 11)";
+    let output = with_python_client("python3").args(["-c", check]).output();
+    is_installed("Python 3.11 with httptools (run .ci/install)", output.is_ok_and(|output| output.status.success()))
 }
 
 fn run_scenario(name: &str, settings: &[(&str, &str)]) {
@@ -21,8 +32,8 @@ fn run_scenario(name: &str, settings: &[(&str, &str)]) {
         return;
     }
     let mut nodes = ThreeNodes::start(settings);
-    let mut python = Command::new("python3");
-    python.args(["-B", SCENARIOS, name, &peer_list(&nodes.ports)]);
+    let mut python = with_python_client("python3");
+    python.args([SCENARIOS, name, &peer_list(&nodes.ports)]);
     run_with_faults(&mut python, &mut nodes);
 }
 

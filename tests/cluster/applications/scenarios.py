@@ -25,8 +25,8 @@ from unittest import TestCase, mock
 
 DOCS = Path(__file__).parents[3] / "docs"
 sys.path.insert(0, str(DOCS / "examples"))
-import kvstore
 from kvstore import Client, ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
+from kvstore import _race as race
 from mirror import mirror as mirror_into
 
 NODES = sys.argv[2].split(",")
@@ -82,14 +82,13 @@ class LosesAnswers(Client):
     """Loses the first answer to each write that it may repeat, which kills do only rarely."""
 
     def __init__(self, nodes, **options):
-        super().__init__(nodes, **options)
-        self._headers["Loses-Answers"] = "yes"
+        super().__init__(nodes, headers={"Loses-Answers": "yes"}, **options)
 
 
-class LossyExchange(kvstore._Exchange):
+class LossyExchange(race.Exchange):
     def _check_status(self):
         request = self._request
-        if "Loses-Answers" in request.headers and request.repeats and not request.repeats.is_in_doubt:
+        if "Loses-Answers" in self._hooks.header_lines() and request.repeats and not request.repeats.is_in_doubt:
             raise UnknownOutcome("the answer was lost")
         return super()._check_status()
 
@@ -455,13 +454,13 @@ def sharing():
         with connection, raises(ConnectionResetError):
             connection.makefile("rb").read()
 
-    def fork_and_interrupt(with_body):
+    def fork_and_interrupt():
         forking.Process(target=time.sleep, args=[TIME_LIMIT_SECONDS], daemon=True).start()
         raise KeyboardInterrupt
 
-    with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("kvstore._Node.open_spare"):
+    with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("kvstore._node.Node.open_spare"):
         shared = Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=1)
-        interruption = mock.patch("kvstore._Connection.receive", side_effect=fork_and_interrupt)
+        interruption = mock.patch("kvstore._connection.Connection.receive", side_effect=fork_and_interrupt)
         with interruption, raises(KeyboardInterrupt):
             shared.put("interrupted", "")
         assert_reset(silent)
@@ -580,7 +579,7 @@ def mirror():
 
 
 signal.alarm(TIME_LIMIT_SECONDS)
-kvstore._Exchange = LossyExchange
+race.Exchange = LossyExchange
 kv = Client(NODES, retry_for=120)
 recipes = load_recipes({})
 globals()[sys.argv[1]]()

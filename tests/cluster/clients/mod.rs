@@ -7,7 +7,7 @@ mod python;
 use std::path::Path;
 use std::process::Command;
 
-use super::applications::{has_python, run_with_faults};
+use super::applications::{has_python, run_with_faults, with_python_client};
 use crate::node::real_clients::is_installed;
 use crate::process::{Node, Run, scratch};
 use crate::test_ca::Authority;
@@ -19,9 +19,8 @@ const TOKEN: &str = "the-token-of-these-tests";
 
 /// Returns a command that runs a script of this folder.
 fn script(program: &str, name: &str) -> Command {
-    let mut command = Command::new(program);
+    let mut command = with_python_client(program);
     command.arg(format!("{ROOT}/tests/cluster/clients/{name}")).env("CLIENT_TOKEN", TOKEN);
-    command.env("PYTHONPATH", format!("{ROOT}/clients/python")).env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 
@@ -74,7 +73,7 @@ fn run_scenarios(group: &str, languages: &[&str], more_settings: &[(&str, &str)]
 
 #[test]
 fn the_python_and_node_clients_handle_calls_tokens_tls_and_stale_connections() {
-    run_scenarios("calls", &["python", "node"], &[]);
+    run_scenarios("calls", &["python", "asyncio", "node"], &[]);
 }
 
 #[test]
@@ -92,18 +91,18 @@ fn the_go_client_handles_calls_tokens_tls_and_stale_connections() {
 #[test]
 #[ignore = "long run"]
 fn the_python_and_node_clients_avoid_a_silent_node() {
-    run_scenarios("silence", &["python", "node"], &[]);
+    run_scenarios("silence", &["python", "asyncio", "node"], &[]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn all_clients_repeat_writes_that_take_effect_once() {
-    run_scenarios("repeats", &["python", "node", "rust", "go"], &[]);
+    run_scenarios("repeats", &["python", "asyncio", "node", "rust", "go"], &[]);
 }
 
 #[test]
 fn the_python_and_node_clients_are_not_misled_by_gateways() {
-    run_scenarios("gateways", &["python", "node"], &[]);
+    run_scenarios("gateways", &["python", "asyncio", "node"], &[]);
 }
 
 #[test]
@@ -117,13 +116,13 @@ fn the_rust_client_avoids_a_silent_node_and_is_not_misled_by_gateways() {
 #[test]
 #[ignore = "long run"]
 fn all_clients_outlast_restarts_freezes_and_kills() {
-    run_scenarios("faults", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
+    run_scenarios("faults", &["python", "asyncio", "node", "rust", "go"], &[SHORT_TIMEOUT]);
 }
 
 #[test]
 #[ignore = "long run"]
 fn no_client_reports_an_applied_write_as_not_sent_when_its_node_is_killed() {
-    run_scenarios("kill", &["python", "node", "rust", "go"], &[SHORT_TIMEOUT]);
+    run_scenarios("kill", &["python", "asyncio", "node", "rust", "go"], &[SHORT_TIMEOUT]);
 }
 
 #[test]

@@ -14,27 +14,44 @@ from ipaddress import ip_network
 from pathlib import Path
 from unittest import mock
 
-import kvstore
 from kvstore import Client, Row, Unavailable, UnknownOutcome
+from kvstore._blocking_runtime import run
+from kvstore._node import OVERDUE_SECONDS
+from kvstore._queues import Turn
+from kvstore._race import Race
 from servers import Relay, down, running, silent, stub, stubs, unreachable
 
 NODE = os.environ["NODE"]
 TOKEN = os.environ["CLIENT_TOKEN"]
+PATIENT_CONNECTS = mock.patch("kvstore._connection.CONNECT_SECONDS", 600)
 
 
 @contextmanager
 def recorded_probes():
     """Yields a list to which the timeout of each probe is added."""
     timeouts = []
-    race = kvstore._Race
 
-    def record(request, timeout):
+    def record(request, timeout, *rest):
         if request.target == "/ready":
             timeouts.append(timeout)
-        return race(request, timeout)
+        return Race(request, timeout, *rest)
 
-    with mock.patch("kvstore._Race", record):
+    with mock.patch("kvstore._cluster.Race", record):
         yield timeouts
+
+
+@contextmanager
+def stopped_clock():
+    """Yields a stand-in for the module time, whose clock moves only when it is told to."""
+    clock = mock.Mock()
+    clock.monotonic.return_value = 0
+    with mock.patch.multiple(time, monotonic=clock.monotonic, sleep=clock.sleep):
+        yield clock
+
+
+def numeric(server):
+    """Returns an address that needs no lookup, which would be in another thread."""
+    return f"127.0.0.1:{server.server_address[1]}"
 
 
 class PythonClient(unittest.TestCase):
@@ -134,7 +151,7 @@ class PythonClient(unittest.TestCase):
             self.assertEqual((len(first.requests), first.ended.get(timeout=40)), (2, first.clients[0]))
 
     def test_a_fork_does_not_wait_behind_the_requests_of_its_parent(self):
-        one_at_a_time = mock.patch("kvstore.REQUESTS_PER_KEY", 1)
+        one_at_a_time = mock.patch("kvstore._queues.REQUESTS_PER_KEY", 1)
         with one_at_a_time, stub() as server, Client([server.name], timeout=60) as kv:
             threading.Thread(target=kv.delete, args=["held", "present"]).start()
             server.held.get()
@@ -147,9 +164,7 @@ class PythonClient(unittest.TestCase):
                 fork.join()
 
     def test_a_call_that_has_spent_most_of_the_callers_deadline_in_a_queue_is_not_sent(self):
-        clock = mock.Mock(wraps=time)
-        clock.monotonic.return_value = 0
-        enter_queue = kvstore._KeyQueue.turn
+        enter_queue = Turn.wait
 
         def give_up(*_):
             clock.monotonic.return_value += 100
@@ -159,10 +174,10 @@ class PythonClient(unittest.TestCase):
             clock.monotonic.return_value += 70
             return enter_queue(*arguments)
 
-        with mock.patch("kvstore.time", clock), stub() as server, Client([server.name], timeout=600) as kv:
-            with mock.patch("kvstore._Exchange", give_up), self.assertRaises(KeyboardInterrupt):
+        with stopped_clock() as clock, stub() as server, Client([numeric(server)], timeout=600) as kv:
+            with mock.patch("kvstore._race.Exchange", give_up), self.assertRaises(KeyboardInterrupt):
                 kv.delete("a")
-            with mock.patch("kvstore._KeyQueue.turn", wait_in_queue):
+            with mock.patch("kvstore._queues.Turn.wait", wait_in_queue):
                 clock.sleep.side_effect = KeyboardInterrupt
                 with self.assertRaises(KeyboardInterrupt):
                     kv.delete("a", "present")
@@ -188,24 +203,21 @@ class PythonClient(unittest.TestCase):
     def test_a_probe_waits_no_longer_than_the_timeout(self):
         last_node = mock.patch("secrets.choice", lambda nodes: nodes[-1])
         with stub() as first, stub() as second, Client([first.name, second.name], timeout=0.4) as kv:
-            with recorded_probes() as timeouts, mock.patch("kvstore.REBALANCE_SECONDS", 0), last_node:
+            with recorded_probes() as timeouts, mock.patch("kvstore._cluster.REBALANCE_SECONDS", 0), last_node:
                 kv.get("a")
             self.assertEqual(timeouts[0], 0.4)
 
     def test_a_silent_node_gets_more_time_to_answer_the_longer_the_others_refuse(self):
-        clock = mock.Mock(wraps=time)
-        clock.monotonic.return_value = 0
-
         def pause(_):
             clock.monotonic.return_value += 3
 
-        with mock.patch("kvstore.time", clock), stub(None) as distant, stub() as busy:
+        with stopped_clock() as clock, stub(None) as distant, stub() as busy:
             clock.sleep.side_effect = pause
-            kv = Client([distant.name], retry_for=5)
+            kv = Client([numeric(distant)], retry_for=5)
             with self.assertRaises(UnknownOutcome):
                 kv.delete("a")
             distant.usual_answer, busy.usual_answer = None, (429, '{"error":"rate_limited"}')
-            kv.set_nodes([distant.name, busy.name])
+            kv.set_nodes([numeric(distant), numeric(busy)])
             with self.assertRaises(Unavailable):
                 kv.with_options(retry_for=0).get("a")
             pause(0)
@@ -218,7 +230,7 @@ class PythonClient(unittest.TestCase):
             addresses = [dropping, refusing, server.name]
             ports = [address.split(":")[1] for address in addresses]
             found = [socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM)[0] for port in ports]
-            with mock.patch("socket.getaddrinfo", return_value=found), mock.patch("kvstore.CONNECT_SECONDS", 600):
+            with mock.patch("socket.getaddrinfo", return_value=found), PATIENT_CONNECTS:
                 Client(["name:1"], timeout=60, retry_for=0).delete("a")
 
     def test_a_write_whose_connection_is_overdue_goes_to_another_node(self):
@@ -233,18 +245,15 @@ class PythonClient(unittest.TestCase):
             def redirect(_host, port, **options):
                 return look_up("127.0.0.1", ports.get(port, port), **options)
 
-            with mock.patch("socket.getaddrinfo", redirect), mock.patch("kvstore.CONNECT_SECONDS", 600):
+            with mock.patch("socket.getaddrinfo", redirect), PATIENT_CONNECTS:
                 kv.delete("a")
             self.assertEqual(second.calls, ["/delete"])
 
     def test_a_connection_is_opened_for_callers_who_have_no_time_to_connect(self):
         with stub() as server, Client([server.name], timeout=60) as kv:
-            before = set(threading.enumerate())
-            with mock.patch("kvstore._Exchange.wake_at", side_effect=KeyboardInterrupt):
+            interruption = mock.patch("kvstore._exchange.Exchange.wake_at", side_effect=KeyboardInterrupt)
+            with interruption, mock.patch("kvstore._blocking_runtime.BlockingRuntime.spawn", side_effect=run):
                 self.assertRaises(KeyboardInterrupt, kv.delete, "a")
-            for thread in set(threading.enumerate()) - before:
-                if "_connect_spare" in thread.name:
-                    thread.join()
             with mock.patch("socket.getaddrinfo", self.fail):
                 kv.delete("b")
 
@@ -258,7 +267,7 @@ class PythonClient(unittest.TestCase):
             threading.Thread(target=kv.delete, args=["held"]).start()
             while "held" not in slow.held.get():
                 pass
-            time.sleep(kvstore.OVERDUE_SECONDS)
+            time.sleep(OVERDUE_SECONDS)
             kv.delete("a")
             self.assertEqual(idle.calls, ["/delete"])
 
@@ -276,10 +285,10 @@ class PythonClient(unittest.TestCase):
             raise TimeoutError("timed out")
 
         signal.signal(signal.SIGALRM, give_up)
-        with silent() as server, mock.patch("kvstore._Node.open_spare"):
-            kv = Client([server.name], retry_for=0)
+        with silent() as server, mock.patch("kvstore._node.Node.open_spare"):
+            kv = Client([numeric(server)], retry_for=0)
             calls = [lambda: kv.get("a"), lambda: kv.put("a", ""), lambda: next(kv.watch("a", on_break=self.fail))]
-            for step in ["socket.getaddrinfo", "kvstore._ready", "kvstore._Connection.receive"]:
+            for step in ["socket.getaddrinfo", "select.poll", "kvstore._connection.Connection.receive"]:
                 for call in calls:
                     alarm = mock.patch(step, side_effect=lambda *_, **__: signal.raise_signal(signal.SIGALRM))
                     with alarm, self.assertRaises(TimeoutError):

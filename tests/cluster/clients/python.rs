@@ -1,9 +1,7 @@
 //! The tests that only the Python client has.
 
-use std::process::Command;
-
-use super::super::applications::has_python;
-use super::{ROOT, TOKEN, example, script};
+use super::super::applications::{has_python, with_python_client};
+use super::{TOKEN, example, script};
 use crate::process::{Node, output, scratch};
 use crate::three_nodes::peer_list;
 
@@ -24,7 +22,7 @@ fn the_example_of_the_python_client_runs() {
     }
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let mut python = Command::new("python3");
-    python.current_dir(format!("{ROOT}/clients/python")).args(["-B", "-c", &example("python", "python", &node)]);
+    let mut python = with_python_client("python3");
+    python.args(["-c", &example("python", "python", &node)]);
     assert_eq!(output(&mut python).exits(0).out(), "Alice\n1\nuser:1\n");
 }

@@ -20,12 +20,16 @@ from email.utils import formatdate
 from functools import partial
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import TestCase
 
 import kvstore
 from drivers import GoClient, NodeClient, RustClient
 from kvstore import ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
+from kvstore._cluster import CALLS_PER_HEDGE, HEDGE_BURST, HEDGES_PER_SECOND, RETRIES_PER_SECOND, RETRY_BURST
+from kvstore._node import OVERDUE_SECONDS
+from kvstore._nodes import IDLE_CONNECTIONS_MAX
+from kvstore._queues import REQUESTS_PER_KEY, TRANSACTIONS_PER_KEY
+from python_clients import AsyncioClient, PythonClient
 from servers import Relay, down, running, silent, stub, stubs
 
 NODES = sys.argv[2].split(",")
@@ -62,19 +66,8 @@ REPEATED_WRITES = [
     (lambda kv, key: kv.expire(key, "1h"), NO_ITEMS),
 ]
 # A call that has been held for this long is overdue, even if the client's timers are late.
-SURELY_OVERDUE_SECONDS = 4 * kvstore.OVERDUE_SECONDS
+SURELY_OVERDUE_SECONDS = 4 * OVERDUE_SECONDS
 raises = TestCase().assertRaises
-
-
-class PythonClient(kvstore.Client):
-    skipped_seconds = 0
-
-    def __init__(self, nodes, token=None, ca=None, **options):
-        super().__init__(nodes, token, tls=ca and ssl.create_default_context(cafile=ca), **options)
-
-    @staticmethod
-    def skip(seconds):
-        PythonClient.skipped_seconds += seconds
 
 
 def control(action, node):
@@ -263,7 +256,7 @@ def a_popular_key_does_not_hold_up_other_calls(Client, key):
         lambda kv, _: kv.delete("held", condition="present"),
         lambda kv, _: kv.expire("held", "1h"),
     ]
-    for write, limit in zip(writes, [kvstore.TRANSACTIONS_PER_KEY, *[kvstore.REQUESTS_PER_KEY] * 3]):
+    for write, limit in zip(writes, [TRANSACTIONS_PER_KEY, *[REQUESTS_PER_KEY] * 3]):
         with stub() as server, ThreadPoolExecutor(RUSH) as pool:
             server.usual_answer = NO_ITEMS
             kv = Client([server.name], timeout=FOR_EVER)
@@ -290,7 +283,7 @@ def a_transaction_that_waits_for_one_key_does_not_hold_up_its_others(Client, key
         account, popular = {"key": "account", "by": 1}, {"key": "held", "by": -1}
         try:
             rush = start_all(pool, [partial(kv.transaction, popular)] * (RUSH // 2))
-            for _ in range(kvstore.TRANSACTIONS_PER_KEY):
+            for _ in range(TRANSACTIONS_PER_KEY):
                 server.held.get()
             rush += start_all(pool, [partial(kv.transaction, account, popular)] * (RUSH // 2))
             impatient = kv.with_options(timeout=20, retry_for=0)
@@ -329,7 +322,7 @@ def refused_writes_end_as_unavailable_within_a_budget(Client, key):
         began = time.monotonic()
         for call in start_all(pool, [partial(kv.with_options(retry_for=0.5).delete, key)] * RUSH):
             assert isinstance(call.exception(), Unavailable)
-        budget = kvstore.RETRY_BURST + kvstore.RETRIES_PER_SECOND * (time.monotonic() - began)
+        budget = RETRY_BURST + RETRIES_PER_SECOND * (time.monotonic() - began)
         # Python's threads may miscount a few tokens.
         assert server.requests.count("/delete") - RUSH <= 1.1 * budget, len(server.requests)
 
@@ -393,7 +386,7 @@ def the_idle_connections_to_all_nodes_have_a_bound(Client, key):
             assert all(isinstance(call.exception(), Unavailable) for call in calls)
         opened = sum(len(set(server.clients)) for server in servers)
         # The connection of a probe counts only from the next call on.
-        for _ in range(opened - kvstore.IDLE_CONNECTIONS_MAX - len(servers)):
+        for _ in range(opened - IDLE_CONNECTIONS_MAX - len(servers)):
             first.ended.get(timeout=CLOSING_SECONDS)
 
 
@@ -665,15 +658,15 @@ def a_late_answer_reaches_no_other_call(Client, key):
         kv.get("freeze")
         frozen = frozen_one(servers)
         kv.set_nodes([frozen.name])
-        threading.Timer(kvstore.OVERDUE_SECONDS, frozen.release.set).start()
+        threading.Timer(OVERDUE_SECONDS, frozen.release.set).start()
         for name in ["first", "second"]:
             assert name.encode() in kv.get(name).value
 
 
 def writes_that_are_stuck_at_a_frozen_node_hold_up_no_others(Client, key):
     for write, limit in [
-        (lambda kv: kv.put("k", "", condition="absent"), kvstore.REQUESTS_PER_KEY),
-        (lambda kv: kv.transaction({"key": "k", "by": 1}), kvstore.TRANSACTIONS_PER_KEY),
+        (lambda kv: kv.put("k", "", condition="absent"), REQUESTS_PER_KEY),
+        (lambda kv: kv.transaction({"key": "k", "by": 1}), TRANSACTIONS_PER_KEY),
         (lambda kv: kv.put("k", ""), CONCURRENT_REQUESTS),
     ]:
         with ThreadPoolExecutor(limit) as pool, stubs(3, ANY_ANSWER) as servers:
@@ -702,7 +695,7 @@ def a_node_stays_overdue_after_its_write_has_timed_out(Client, key):
         # On a busy machine, the time may be over before the write is sent.
         while not any(server.is_frozen for server in servers):
             with suppress(Unavailable, UnknownOutcome):
-                kv.with_options(timeout=2 * kvstore.OVERDUE_SECONDS).delete("freeze")
+                kv.with_options(timeout=2 * OVERDUE_SECONDS).delete("freeze")
         for _ in range(10):
             kv.put(key, "")
         assert "/put" not in frozen_one(servers).requests
@@ -775,9 +768,9 @@ def hedges_have_a_budget(Client, key):
                 release.set()
             assert [call.result() for call in calls] == [[]] * reads
         hedges = sum(len(server.calls) for server in servers) - rounds * reads
-        earned = rounds * reads / kvstore.CALLS_PER_HEDGE + kvstore.HEDGES_PER_SECOND * (time.monotonic() - began)
+        earned = rounds * reads / CALLS_PER_HEDGE + HEDGES_PER_SECOND * (time.monotonic() - began)
         # Python's threads may miscount a few tokens.
-        assert 0 < hedges <= 1.1 * kvstore.HEDGE_BURST + earned, hedges
+        assert 0 < hedges <= 1.1 * HEDGE_BURST + earned, hedges
 
 
 def a_write_without_a_receipt_is_not_repeated_after_the_error_of_a_gateway(Client, key):
@@ -1184,12 +1177,7 @@ def kill():
     assert not applied, list(applied)
 
 
-def skipping_clock():
-    return time.monotonic() + PythonClient.skipped_seconds
-
-
 signal.alarm(TIME_LIMIT_SECONDS)
-kvstore.time = SimpleNamespace(monotonic=skipping_clock, time=time.time, sleep=time.sleep)
-LANGUAGES = {"python": PythonClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
+LANGUAGES = {"python": PythonClient, "asyncio": AsyncioClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
 CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
 {group.__name__: group for group in [calls, silence, repeats, gateways, faults, kill]}[sys.argv[1]]()

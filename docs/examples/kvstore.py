@@ -1,1 +1,0 @@
-../../clients/python/kvstore.py

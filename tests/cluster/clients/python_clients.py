@@ -1,0 +1,58 @@
+"""Both Python clients behind the interface that the shared scenarios use."""
+
+import asyncio
+import inspect
+import ssl
+import threading
+import time
+from functools import partial
+
+import kvstore
+
+monotonic = time.monotonic
+skipped = []
+time.monotonic = lambda: monotonic() + sum(skipped)
+LOOP = asyncio.new_event_loop()
+threading.Thread(target=LOOP.run_forever, daemon=True).start()
+
+
+def trusting(ca):
+    return ca and ssl.create_default_context(cafile=ca)
+
+
+class PythonClient(kvstore.Client):
+    skip = skipped.append
+
+    def __init__(self, nodes, token=None, ca=None, **options):
+        super().__init__(nodes, token, tls=trusting(ca), **options)
+
+
+def in_loop(function, *arguments, **options):
+    async def call():
+        result = function(*arguments, **options)
+        return await result if inspect.isawaitable(result) else result
+
+    return asyncio.run_coroutine_threadsafe(call(), LOOP).result()
+
+
+class AsyncioClient:
+    """Makes the calls of all threads in one event loop."""
+
+    skip = skipped.append
+
+    def __init__(self, nodes, token=None, ca=None, **options):
+        self.client = kvstore.AsyncClient(nodes, token, tls=trusting(ca), **options)
+
+    def with_options(self, **options):
+        other = object.__new__(AsyncioClient)
+        other.client = self.client.with_options(**options)
+        return other
+
+    def __getattr__(self, method):
+        return partial(in_loop, getattr(self.client, method))
+
+    def scan(self, prefix, **options):
+        return iter(partial(in_loop, anext, self.client.scan(prefix, **options), None), None)
+
+    def watch(self, prefix):
+        return iter(partial(in_loop, anext, self.client.watch(prefix), None), None)
