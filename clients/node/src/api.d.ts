@@ -1,5 +1,7 @@
 // The public types. The JavaScript beside this file is checked against them.
 
+/// <reference lib="esnext.disposable" />
+
 export type Value = string | Uint8Array;
 /** A number must be a safe integer. */
 export type Integer = number | bigint;
@@ -22,16 +24,43 @@ export interface RequestOptions {
 }
 
 export interface ClientOptions extends RequestOptions {
-  token?: string | undefined;
+  /** A function is called for each attempt, so that the token can change. */
+  token?: string | undefined | (() => string | undefined);
+  /** Further headers. A function is called for each attempt, in the async context of its call. */
+  headers?: Headers | (() => Headers);
+  /** Is called after each attempt, in the async context of its call. What it throws is an uncaught exception. */
+  onAttempt?: (attempt: Attempt) => void;
   /** The most calls in progress, by default 10,000. Further calls fail at once with `Unavailable`. */
   maxCalls?: number;
   /** Certificates in PEM, for https:// URLs. Only a proxy may ask for `cert` and `key`. */
   tls?: { ca?: Value | Value[]; cert?: Value; key?: Value };
 }
 
+export type Headers = Record<string, string | undefined>;
+
+/** One request to one node. A call may make several, also at the same time. */
+export interface Attempt {
+  /** The host and the port. */
+  node: string;
+  /** Such as "/get", or "/ready" for the client's own probes. */
+  path: string;
+  /** This includes connecting. For a watch, it ends with the head of the response. */
+  ms: number;
+  /** A `KvError` or the reason of an abort, or undefined after the status 200. */
+  error: unknown;
+}
+
 export interface CallOptions {
   /** Rejects the call with the signal's reason, or with `UnknownOutcome` if a write is under way. */
   signal?: AbortSignal | undefined;
+}
+
+export interface ReadOptions extends CallOptions {
+  /**
+   * Reads the past, if the nodes keep history: a time, milliseconds since 1970, a version, "-10m" or "now". The last
+   * two count from each call, so pass a time or a version if several calls must show the same moment.
+   */
+  at?: Date | number | string | undefined;
 }
 
 export interface RepeatOptions extends CallOptions {
@@ -59,7 +88,7 @@ export interface BatchOptions extends CallOptions {
   ends?: Date | number;
 }
 
-export interface ScanOptions extends CallOptions {
+export interface ScanOptions extends ReadOptions {
   /** The lowest key, which is included. */
   start?: string;
   /** The highest key, which is included. */
@@ -98,6 +127,8 @@ export interface TransactionItem extends Increment {
   key: string;
   value?: Value;
   delete?: true;
+  /** The transaction fails with `ConditionFailed` unless the key has exactly this value. */
+  ifValue?: string;
 }
 
 /** `row` is what an item has read, or the result of its increment. */
@@ -119,6 +150,32 @@ export interface WatchLine {
   waiting_for?: string;
 }
 
+/** The rows with a prefix, which a watch keeps current. */
+export interface Mirror extends Disposable {
+  /** This is always the same map. The `ttlSeconds` of a row is that of when it has arrived. */
+  readonly rows: ReadonlyMap<string, Row>;
+  /**
+   * The time since a node has last confirmed the watch, which it does every second. While none does, the rows stay, and
+   * this grows. After such a gap, the missed changes may still be on their way.
+   */
+  readonly ageMs: number;
+  /** Why the watch has ended for good, if it has: it was closed, or refused. */
+  readonly error: unknown;
+  close(): void;
+}
+
+/** A lock that is held, or one term of a leader. The client renews it until it is released or lost. */
+export interface Lease extends AsyncDisposable {
+  /** Aborts with `LeaseLost` before the lease can have run out, and also at its release and when the client closes. */
+  readonly signal: AbortSignal;
+  /** The fencing token. Later holders have greater ones, also when compared as text. */
+  readonly token: string;
+  /** An item that lets a transaction apply only while this lease holds its key. */
+  readonly guard: Readonly<TransactionItem>;
+  /** Deletes the key. Throws `LeaseLost` if the lease was lost before. After any other error, you may call it again. */
+  release(): Promise<void>;
+}
+
 /** Talks to one of `nodes` at a time, each given as host:port or as a URL. */
 export class Client {
   constructor(nodes: readonly string[], options?: ClientOptions);
@@ -127,9 +184,9 @@ export class Client {
   /** Replaces the nodes. A call uses the new ones from its next attempt, and a watch when it reconnects. */
   setNodes(nodes: readonly string[]): void;
   /** Gets of the same tick share a request. */
-  get(key: string, options?: CallOptions): Promise<Row | undefined>;
+  get(key: string, options?: ReadOptions): Promise<Row | undefined>;
   /** Reads up to 1,000 keys in one request, and returns the rows of those that have a value. */
-  mget(keys: readonly string[] | ReadonlySet<string>, options?: CallOptions): Promise<Map<string, Row>>;
+  mget(keys: readonly string[] | ReadonlySet<string>, options?: ReadOptions): Promise<Map<string, Row>>;
   /** Writes a value, and returns its version. */
   put(key: string, value: Value, options?: WriteOptions & { ttl?: Ttl }): Promise<string>;
   delete(key: string, options?: WriteOptions): Promise<void>;
@@ -151,7 +208,20 @@ export class Client {
    * The state "begin" may come at any time. The whole state follows it, and replaces what came before.
    */
   watch(prefix: string, options?: WatchOptions): AsyncGenerator<WatchLine, void>;
-  /** Ends the watches and retries, and closes the idle connections. A later call opens a new one. */
+  /** Waits for the rows with a prefix, also while the nodes are unavailable. The signal limits only that wait. */
+  mirror(prefix: string, options?: CallOptions): Promise<Mirror>;
+  /**
+   * Waits until nobody else holds the key, also while the nodes are unavailable. The signal limits only that wait.
+   * If the process dies, the key is free again after `ttl`, which is at least 2 s.
+   */
+  lock(key: string, ttl: Duration, options?: CallOptions): Promise<Lease>;
+  /** Is like `lock`, but returns undefined if somebody else holds the key. */
+  tryLock(key: string, ttl: Duration, options?: CallOptions): Promise<Lease | undefined>;
+  /** Is like `lock`, and publishes a name for `leader`. The lease is one term. */
+  campaign(key: string, name: string, ttl: Duration, options?: CallOptions): Promise<Lease>;
+  /** Returns the name of the candidate that holds the key. */
+  leader(key: string, options?: CallOptions): Promise<string | undefined>;
+  /** Ends the watches, mirrors, leases and retries, and closes the idle connections. A later call opens a new one. */
   close(): void;
 }
 
@@ -184,4 +254,9 @@ export class Unavailable extends KvError {
 /** The write, or a part of a batch, may have been applied, or may still be applied later. */
 export class UnknownOutcome extends KvError {
   readonly name: "UnknownOutcome";
+}
+
+/** A lease was not renewed in time, or somebody else has written its key. `cause` has the last error, if any. */
+export class LeaseLost extends KvError {
+  readonly name: "LeaseLost";
 }

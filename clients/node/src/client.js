@@ -1,14 +1,21 @@
 // The calls of the client. api.d.ts describes them.
 
+import { hostname } from "node:os";
 import { createSecureContext } from "node:tls";
 
+import { Acquisition } from "./acquisition.js";
+import { Claim, holderName } from "./claim.js";
 import { Cluster } from "./cluster.js";
 import * as encoding from "./encoding.js";
 import { hasCode, UnknownOutcome } from "./errors.js";
+import { commonHeaders } from "./headers.js";
+import { Mirror } from "./mirror.js";
 import { Node } from "./node.js";
 import { Range } from "./range.js";
 import { Reader } from "./reader.js";
 import { Repeats } from "./repeats.js";
+import { scheduleOf } from "./schedule.js";
+import { TIMER_MS_MAX } from "./waiting.js";
 import { watch } from "./watch.js";
 
 /** @import * as api from "./api.js" */
@@ -17,8 +24,7 @@ import { watch } from "./watch.js";
 
 const { base64, checkedKey, checkOptions, duration, target } = encoding;
 
-// Node runs a timer with a longer delay at once.
-const TIMER_MS_MAX = 2 ** 31 - 1;
+const PROCESS_NAME = `${hostname()}:${process.pid}`;
 const DEFAULT_SETTINGS = { consistency: "quorum", timeoutMs: 10_000, retryForMs: 30_000, receipts: true };
 
 /** @type {typeof api.unchanged} */
@@ -41,19 +47,22 @@ export class Client {
    */
   constructor(nodes, options = {}) {
     if (nodes instanceof Client) {
-      checkOptions(options, "consistency", "timeoutMs", "retryForMs", "receipts");
+      checkOptions(options, ...Object.keys(DEFAULT_SETTINGS));
       this.#settings = settingsOf(options, nodes.#settings);
       this.#cluster = nodes.#cluster;
       this.#reader = nodes.#reader;
       return;
     }
-    checkOptions(options, "token", "consistency", "timeoutMs", "retryForMs", "receipts", "maxCalls", "tls");
-    const { token, maxCalls = 10_000, tls } = options;
+    checkOptions(options, ...Object.keys(DEFAULT_SETTINGS), "token", "headers", "onAttempt", "maxCalls", "tls");
+    const { onAttempt, maxCalls = 10_000, tls } = options;
     checkRange("maxCalls", maxCalls, 1);
-    const headers = headersFor(token);
+    if (onAttempt !== undefined && typeof onAttempt !== "function") {
+      throw new TypeError("onAttempt must be a function");
+    }
     const secureContext = tls && createSecureContext(/** @type {object} */ (tls));
+    const setup = { headers: commonHeaders(options), onAttempt, secureContext };
     this.#settings = settingsOf(options, DEFAULT_SETTINGS);
-    this.#cluster = new Cluster(nodes, (address) => new Node(address, headers, secureContext), maxCalls);
+    this.#cluster = new Cluster(nodes, (address) => new Node(address, setup), maxCalls);
     this.#reader = new Reader(this.#cluster);
   }
 
@@ -74,13 +83,13 @@ export class Client {
 
   /** @type {api.Client["get"]} */
   async get(key, options = {}) {
-    checkOptions(options, "signal");
-    return this.#cluster.call(() => this.#reader.get(checkedKey(key), this.#settings, options.signal));
+    const settings = this.#readSettings(options);
+    return this.#cluster.call(settings, () => this.#reader.get(checkedKey(key), settings, options.signal));
   }
 
   /** @type {api.Client["mget"]} */
   async mget(keys, options = {}) {
-    checkOptions(options, "signal");
+    const settings = this.#readSettings(options);
     if (typeof keys === "string") {
       throw new TypeError('keys must be an array such as ["a", "b"]');
     }
@@ -88,7 +97,7 @@ export class Client {
     if (wanted.length === 0) {
       return new Map();
     }
-    return this.#cluster.call(() => this.#reader.readMany(wanted, this.#settings, options.signal));
+    return this.#cluster.call(settings, () => this.#reader.readMany(wanted, settings, options.signal));
   }
 
   /** @type {api.Client["put"]} */
@@ -157,7 +166,7 @@ export class Client {
 
   /** @type {api.Client["scan"]} */
   async *scan(prefix, options = {}) {
-    checkOptions(options, "start", "end", "after", "reverse", "limit", "pageRows", "signal");
+    checkOptions(options, "start", "end", "after", "reverse", "limit", "pageRows", "at", "signal");
     const { limit = Infinity, pageRows = 1000, signal } = options;
     if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
       throw new TypeError(`limit must be a whole number of rows, but got ${limit}`);
@@ -169,7 +178,9 @@ export class Client {
     while (rowsLeft > 0) {
       const spareRows = range.after !== "" && cursor === undefined ? 1 : 0;
       const rows = Math.min(pageRows, rowsLeft + spareRows);
-      const query = { limit: rows, format: "ndjson", consistency: this.#consistency };
+      // A cursor carries the moment of the first page.
+      const at = cursor === undefined ? encoding.moment(options.at) : undefined;
+      const query = { limit: rows, format: "ndjson", consistency: this.#consistency, at };
       const page = await this.#request({ target: target("/scan", { ...query, ...range.query(cursor) }), signal });
       for (const row of encoding.rowsOf(page)) {
         signal?.throwIfAborted();
@@ -195,6 +206,58 @@ export class Client {
     return watch(this.#cluster, query, this.#cluster.closing, options);
   }
 
+  /** @type {api.Client["mirror"]} */
+  async mirror(prefix, options = {}) {
+    checkOptions(options, "signal");
+    return Mirror.open(this, prefix, options.signal);
+  }
+
+  /** @type {api.Client["lock"]} */
+  lock(key, ttl, options) {
+    return this.campaign(key, PROCESS_NAME, ttl, options);
+  }
+
+  /** @type {api.Client["tryLock"]} */
+  tryLock(key, ttl, options) {
+    return this.#acquire(key, PROCESS_NAME, ttl, false, options);
+  }
+
+  /** @type {api.Client["campaign"]} */
+  campaign(key, name, ttl, options) {
+    return /** @type {Promise<api.Lease>} */ (this.#acquire(key, name, ttl, true, options));
+  }
+
+  /** @type {api.Client["leader"]} */
+  async leader(key, options) {
+    const row = await this.withOptions({ consistency: this.#atLeastQuorum() }).get(key, options);
+    return row && holderName(row.text());
+  }
+
+  /**
+   * @param {string} key @param {string} name @param {api.Duration} ttl @param {boolean} waits
+   * @param {api.CallOptions} options
+   */
+  async #acquire(key, name, ttl, waits, options = {}) {
+    checkOptions(options, "signal");
+    if (typeof name !== "string") {
+      throw new TypeError("the name of a candidate must be a string");
+    }
+    const schedule = scheduleOf(ttl);
+    const consistency = this.#atLeastQuorum();
+    const client = this.withOptions({ consistency });
+    // From the receipt, a hedge learns that another attempt has succeeded.
+    const keeper = new Client(this, { consistency, receipts: true, retryForMs: 0 });
+    keeper.#settings.leaseHedgeMs = schedule.hedgeAfterMs;
+    const claim = new Claim(keeper, checkedKey(key), name, schedule);
+    return new Acquisition(client, this.#cluster, claim, { waits, signal: options.signal }).run();
+  }
+
+  /** @param {api.ReadOptions} options */
+  #readSettings(options) {
+    checkOptions(options, "at", "signal");
+    return options.at === undefined ? this.#settings : { ...this.#settings, at: encoding.moment(options.at) };
+  }
+
   /** @param {string} target @param {api.WriteOptions} options @param {object} [body] @param {string[]} [lockedKeys] */
   #write(target, { idempotencyKey, signal }, body, lockedKeys) {
     return this.#request({ target, body: JSON.stringify(body), isWrite: true, lockedKeys, idempotencyKey, signal });
@@ -207,9 +270,10 @@ export class Client {
     /** @param {Request} request */
     const send = (request) => this.#cluster.request(request, this.#settings);
     if (isWrite && receipts && (idempotencyKey !== undefined || lockedKeys.length > 0 || target.startsWith("/incr"))) {
-      return this.#cluster.call(() => new Repeats(idempotencyKey, retryForMs + timeoutMs).run(request, send));
+      const repeats = new Repeats(idempotencyKey, retryForMs + timeoutMs);
+      return this.#cluster.call(this.#settings, () => repeats.run(request, send));
     }
-    return this.#cluster.call(() => send(request));
+    return this.#cluster.call(this.#settings, () => send(request));
   }
 
   get #consistency() {
@@ -235,15 +299,4 @@ function checkRange(name, number, min) {
   if (!Number.isFinite(number) || number < min || number > TIMER_MS_MAX) {
     throw new RangeError(`${name} must be a number from ${min} to ${TIMER_MS_MAX}`);
   }
-}
-
-/** @type {(token: string | undefined) => Record<string, string>} */
-function headersFor(token) {
-  if (!token) {
-    return { Accept: "application/json" };
-  }
-  if (!/^[!-~]+$/.test(token.trim())) {
-    throw new TypeError("the token must consist of printable ASCII characters without spaces");
-  }
-  return { Accept: "application/json", Authorization: `Bearer ${token.trim()}` };
 }

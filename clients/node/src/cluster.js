@@ -1,16 +1,24 @@
 // Chooses a node for each attempt, and decides whether and when to try again.
 
 import { randomInt } from "node:crypto";
-import { setImmediate } from "node:timers/promises";
 
 import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
 import { Patience } from "./patience.js";
 import { Race } from "./race.js";
-import { Budget, KeyQueues, RequestQueue, sleep } from "./waiting.js";
+import { Turns } from "./turns.js";
+import { afterPolling, Budget, FIRST_PAUSE_MS, KeyQueues, LONGEST_PAUSE_MS, RequestQueue, sleep } from "./waiting.js";
 
 /** @import { Answer, Exchange, Request } from "./exchange.js" */
 /** @import { Node } from "./node.js" */
-/** @typedef {{ consistency: string, timeoutMs: number, retryForMs: number, receipts: boolean }} Settings */
+/**
+ * @typedef {object} Settings
+ * @property {string} consistency
+ * @property {number} timeoutMs
+ * @property {number} retryForMs
+ * @property {boolean} receipts
+ * @property {string} [at] The moment that a read shows.
+ * @property {number} [leaseHedgeMs] The requests keep a lease: they pass all limits, and are hedged after this time.
+ */
 /**
  * @typedef {object} RetryRules
  * @property {(error: Unavailable) => boolean} [isFinal] Says which further errors are not retried.
@@ -29,8 +37,6 @@ const RETRIES_PER_SECOND = 10;
 const HEDGE_BURST = 100;
 const REQUESTS_PER_HEDGE = 50;
 const HEDGES_PER_SECOND = 1;
-const FIRST_PAUSE_MS = 20;
-const LONGEST_PAUSE_MS = 1000;
 // This often, a client moves to a random node, so that clients do not pile up on those that have not restarted.
 const REBALANCE_MS = 10_000;
 // A client moves only to a node that says within this time that it is ready.
@@ -49,6 +55,7 @@ const RESERVED_RETRIES = 50;
 const WAITING_CALLS_SHARE = 0.5;
 
 export class Cluster {
+  turns = new Turns();
   #closing = new AbortController();
   // Each retry takes a token, and gives it back unless it finds the node unavailable.
   #retries = new Budget(RETRY_BURST, RETRIES_PER_SECOND);
@@ -94,10 +101,10 @@ export class Cluster {
 
   /**
    * Runs a call, unless too many are in progress.
-   * @type {<T>(start: () => Promise<T>) => Promise<T>}
+   * @type {<T>(settings: Settings, start: () => Promise<T>) => Promise<T>}
    */
-  async call(start) {
-    if (this.#calls - this.#stuck >= this.#maxCalls) {
+  async call({ leaseHedgeMs }, start) {
+    if (this.#calls - this.#stuck >= this.#maxCalls && leaseHedgeMs === undefined) {
       throw new Unavailable(`the client has ${this.#maxCalls} calls in progress, which is its maxCalls`);
     }
     this.#calls += 1;
@@ -114,7 +121,7 @@ export class Cluster {
   }
 
   close() {
-    this.#closing.abort();
+    this.#closing.abort(new Unavailable("the client was closed"));
     this.#closing = new AbortController();
     this.#nodes.forEach((node) => node.pool.closeIdle());
   }
@@ -125,6 +132,10 @@ export class Cluster {
    */
   async request(request, settings, rules = {}) {
     this.rebalance();
+    const { leaseHedgeMs, timeoutMs } = settings;
+    if (leaseHedgeMs !== undefined) {
+      return this.#send({ ...request, leaseHedgeMs }, timeoutMs, this.closing, () => {});
+    }
     this.#hedges.add(1 / REQUESTS_PER_HEDGE);
     const startedAt = rules.continuesFrom ?? performance.now();
     try {
@@ -288,7 +299,7 @@ export class Cluster {
    */
   #hedge(race) {
     const next = this.#rankedNodes().find((node) => !race.asked.includes(node));
-    if (next && this.#hedges.take()) {
+    if (next && (race.keepsLease || this.#hedges.take())) {
       race.add(next);
     }
   }
@@ -299,12 +310,13 @@ export class Cluster {
    * @returns {Promise<Exchange>}
    */
   async #write(request, timeoutMs, onOverdue, mayMove = true) {
-    await poolsAreCurrent();
+    // The pools must know which of their connections have been closed.
+    await afterPolling();
     let node = this.bestNode();
     // A write that may be repeated needs the node's time, which any answer gives.
     if (this.#nodes.length > 1 ? !this.#isAnswering(node) : request.repeats && !node.hasAnswered) {
-      const probed = await this.#probeInTurn(timeoutMs, request.signal);
-      await poolsAreCurrent();
+      const probed = await this.#probeInTurn(request, timeoutMs);
+      await afterPolling();
       node = this.#rankedNodes().find((other) => this.#isAnswering(other)) ?? probed;
     }
     const race = new Race(request, timeoutMs);
@@ -318,11 +330,11 @@ export class Cluster {
         if (race.exchanges.size === 0) {
           throw race.failure;
         }
-        if (mayMove && exchange.socket === undefined && this.#nodes.length > 1) {
+        if (mayMove && exchange.connection === undefined && this.#nodes.length > 1) {
           break;
         }
         onOverdue(node);
-        if (request.repeats && this.#nodes.length > 1 && this.#ignoresProbes(race)) {
+        if (request.repeats && this.#nodes.length > 1 && (race.keepsLease || this.#ignoresProbes(race))) {
           this.#hedge(race);
         }
       }
@@ -363,11 +375,11 @@ export class Cluster {
 
   /**
    * Probes one node after the other, and returns one that has answered.
-   * @param {number} timeoutMs @param {AbortSignal | undefined} signal
+   * @param {Request} request The write that waits for that. @param {number} timeoutMs
    */
-  async #probeInTurn(timeoutMs, signal) {
+  async #probeInTurn({ signal, leaseHedgeMs }, timeoutMs) {
     const untried = this.#rankedNodes();
-    const race = new Race({ target: "/ready", signal }, timeoutMs);
+    const race = new Race({ target: "/ready", signal, leaseHedgeMs }, timeoutMs);
     try {
       while (untried.length > 0 || race.exchanges.size > 0) {
         untried.splice(0, 1).forEach((node) => race.add(node));
@@ -386,9 +398,11 @@ export class Cluster {
 
   /** @param {Node} current The node whose connections are closed last. */
   #limitIdleConnections(current) {
-    const others = this.#nodes.filter((node) => node !== current).flatMap((node) => node.pool.idle);
-    const excess = others.length + current.pool.idle.length - IDLE_CONNECTIONS_MAX;
-    others.slice(0, Math.max(0, excess)).forEach((socket) => socket.destroy());
+    const excess = this.#nodes.reduce((sum, node) => sum + node.pool.idle.length, 0) - IDLE_CONNECTIONS_MAX;
+    if (excess > 0) {
+      const others = this.#nodes.filter((node) => node !== current).flatMap((node) => node.pool.idle);
+      others.slice(0, excess).forEach((connection) => connection.close());
+    }
   }
 
   /**
@@ -434,12 +448,6 @@ export class Cluster {
       throw new Unavailable(`cannot connect to ${untrusted.name}: ${cause?.message}`, { cause });
     }
   }
-}
-
-/** After a whole turn of the event loop, the pools know which of their connections have been closed. */
-async function poolsAreCurrent() {
-  await setImmediate();
-  await setImmediate();
 }
 
 /**

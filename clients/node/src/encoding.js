@@ -7,6 +7,9 @@ import { TextDecoder, types } from "node:util";
 /** @typedef {{ key: string, version: string, value?: string, base64?: string, ends?: number }} Line */
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const DURATION = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/;
+/** @type {Record<string, number>} */
+const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** @implements {api.Row} */
 export class Row {
@@ -72,7 +75,7 @@ export function checkOptions(options, ...names) {
  * Tells an object of fields from a promise, a signal, a stream and the like, which would pass for an empty one.
  * @type {(value: any) => boolean}
  */
-function isRecord(value) {
+export function isRecord(value) {
   const isPlain = Object.prototype.toString.call(value) === "[object Object]" || types.isModuleNamespaceObject(value);
   return isPlain && typeof value.then !== "function" && !(Symbol.asyncIterator in value);
 }
@@ -109,10 +112,24 @@ export function base64(value) {
 
 /** @type {(text: api.Ttl | undefined) => string | undefined} */
 export function duration(text) {
-  if (text !== undefined && !/^(\d+(\.\d+)?(ms|s|m|h|d)|none|keep)$/.test(text)) {
-    throw new TypeError(`a duration needs a number and a unit, as in "90s", but got ${text}`);
+  if (text !== undefined && text !== "none" && text !== "keep") {
+    milliseconds(text);
   }
   return text;
+}
+
+/** @type {(text: api.Duration) => number} */
+export function milliseconds(text) {
+  const match = DURATION.exec(text);
+  if (match === null) {
+    throw new TypeError(`a duration needs a number and a unit, as in "90s", but got ${text}`);
+  }
+  return Number(match[1]) * UNIT_MS[match[2]];
+}
+
+/** @type {(at: api.ReadOptions["at"]) => string | undefined} */
+export function moment(at) {
+  return typeof at === "string" ? at : unixMs(at)?.toString();
 }
 
 /** @type {(time: Date | number | undefined) => number | undefined} */
@@ -139,14 +156,18 @@ export function incrementFields({ by, min, max, ttl, condition }) {
 
 /** @type {(item: api.TransactionItem) => object} */
 export function transactionItem(item) {
-  checkOptions(item, "key", "value", "delete", "by", "min", "max", "ttl", "condition");
+  checkOptions(item, "key", "value", "delete", "by", "min", "max", "ttl", "condition", "ifValue");
+  if ("ifValue" in item && !(typeof item.ifValue === "string" && item.ifValue.isWellFormed())) {
+    throw new TypeError("ifValue must be a well-formed string");
+  }
   for (const action of /** @type {const} */ (["value", "delete", "by"])) {
     if (action in item && item[action] === undefined) {
       throw new TypeError(`${action} is undefined, which would turn a write into a read`);
     }
   }
   const value = item.value === undefined ? undefined : base64(item.value);
-  return { key: checkedKey(item.key), base64: value, delete: item.delete, ...incrementFields(item) };
+  const key = checkedKey(item.key);
+  return { key, base64: value, delete: item.delete, if_value: item.ifValue, ...incrementFields(item) };
 }
 
 /** @type {(path: string, query: Record<string, string | number | undefined>) => string} */

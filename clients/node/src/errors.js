@@ -40,6 +40,11 @@ export class UnknownOutcome extends KvError {
   name = /** @type {const} */ ("UnknownOutcome");
 }
 
+/** @implements {api.LeaseLost} */
+export class LeaseLost extends KvError {
+  name = /** @type {const} */ ("LeaseLost");
+}
+
 /**
  * Classifies the answer to a failed request.
  * @type {(answer: Answer, isWrite: boolean) => KvError}

@@ -1,12 +1,13 @@
 // One request to one node, and what its outcome says about that node.
 
-import { once } from "node:events";
+import { StringDecoder } from "node:string_decoder";
 
+import { Ignored } from "./connection.js";
 import { errorOf, Unavailable, UnknownOutcome } from "./errors.js";
+import { headerLine } from "./headers.js";
 import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
 
-/** @import * as http from "node:http" */
-/** @import { Socket } from "node:net" */
+/** @import { Connection, Headers, Receiver } from "./connection.js" */
 /** @import { Node } from "./node.js" */
 /** @import { Repeats } from "./repeats.js" */
 /**
@@ -18,61 +19,125 @@ import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
  * @property {string[]} [lockedKeys] The keys for which it waits behind other transactions and conditional writes.
  * @property {string} [idempotencyKey]
  * @property {Repeats} [repeats] The write may be sent again, even if an attempt may have been applied.
+ * @property {number} [leaseHedgeMs] That of the settings.
  * @property {AbortSignal} [signal]
  */
-/** @typedef {{ status: number, headers: http.IncomingHttpHeaders, body: Buffer }} Answer */
+/** @typedef {{ status: number, headers: Headers, body: Buffer }} Answer */
 
-// The headers of a scan hold a key twice, which can exceed Node's default.
-const HEADER_BYTES_MAX = 64 * 1024;
+// A longer request gets a connection of its own, so that it delays no other.
+const PIPELINED_LENGTH_MAX = 16 * 1024;
 // The cause with which a wait ends after `giveUp`.
 const GIVEN_UP = new Unavailable("the request was given up");
 
+/** @implements {Receiver} */
 export class Exchange {
+  #startedAt = performance.now();
   /** When the exchange began, or a part of its response last arrived. */
-  #waitingSince = performance.now();
-  #hasHead = false;
+  #waitingSince = this.#startedAt;
   /**
-   * Nothing is sent before the request has a socket. Only an interceptor hands over one that may fail to connect.
-   * @type {Socket | undefined}
+   * Nothing is sent before the request has a connection.
+   * @type {Connection | undefined}
    */
-  socket;
+  connection;
+  /** Whether the response has ended, or nobody waits for it any longer. */
+  isOver = false;
+  /** This is 0 until the head of the response has arrived. */
+  #status = 0;
+  /** @type {Headers} */
+  #headers = {};
+  /** @type {Buffer[]} */
+  #chunks = [];
+  /**
+   * Why the exchange has ended without a whole response.
+   * @type {{ cause: unknown } | undefined}
+   */
+  #break;
   /** Ends the present wait. */
-  #interrupt = (/** @type {unknown} */ _cause) => {};
+  #wake = () => {};
   #request;
   #timeoutMs;
-  #outgoing;
-  /** @type {Promise<http.IncomingMessage>} */
-  #response;
+  #text;
 
   /** @param {Node} node @param {Request} request @param {number} timeoutMs */
   constructor(node, request, timeoutMs) {
-    const { target, body, isWrite, isWatch, idempotencyKey, repeats, signal } = request;
-    signal?.throwIfAborted();
+    request.signal?.throwIfAborted();
     this.node = node;
     this.#request = request;
     this.#timeoutMs = timeoutMs;
-    const ownKey = idempotencyKey === undefined ? undefined : { "Idempotency-Key": idempotencyKey };
-    const more = repeats?.headers(node) ?? ownKey;
-    this.#outgoing = node.pool.request({
-      method: isWrite || body !== undefined ? "POST" : "GET",
-      path: target,
-      headers: more ? { ...node.headers, ...more } : node.headers,
-      maxHeaderSize: HEADER_BYTES_MAX,
-    });
-    this.#outgoing.once("socket", (socket) => (this.socket = socket)).end(body);
-    if (!isWatch) {
+    this.#text = textOf(request, node);
+    if (!request.isWatch) {
       node.pending.add(this);
     }
-    // Node emits this event only for the final response, and not for one with a status of 1xx.
-    this.#response = new Promise((resolve, reject) => {
-      this.#outgoing.on("error", reject).on("response", (response) => {
-        this.#hasHead = true;
-        this.#noteProgress();
-        resolve(response);
-      });
-    });
+    node.pool.send(this);
     /** The successful answer. That of a watch has no body, because `lines` reads it. */
     this.answer = this.#receive();
+  }
+
+  /** Whether it is a small plain put or deletion. A node answers these without waiting for other writes. */
+  get isPipelinable() {
+    const { target, lockedKeys, idempotencyKey } = this.#request;
+    const isPlain = lockedKeys?.length === 0 && idempotencyKey === undefined;
+    const isOfOneKey = target.startsWith("/put") || target.startsWith("/delete");
+    return isPlain && isOfOneKey && this.#text.length <= PIPELINED_LENGTH_MAX;
+  }
+
+  /**
+   * An abort or a timeout resets the connection, so only requests that are given up together may share one.
+   * @param {Exchange} other
+   */
+  mayFollow(other) {
+    return this.isPipelinable && this.#request.signal === other.#request.signal && this.#timeoutMs === other.#timeoutMs;
+  }
+
+  /**
+   * Returns the text of the request, which counts as sent from now on.
+   * @param {Connection} connection
+   */
+  assignTo(connection) {
+    this.connection = connection;
+    return this.#text;
+  }
+
+  /** @type {Receiver["onHead"]} */
+  onHead(status, headers) {
+    this.#status = status;
+    this.#headers = headers;
+    this.#noteProgress();
+    if (this.#isStream) {
+      this.#wake();
+    }
+  }
+
+  /** @type {Receiver["onBody"]} */
+  onBody(chunk) {
+    this.#chunks.push(chunk);
+    this.#noteProgress();
+    if (this.#isStream) {
+      this.connection?.pause();
+      this.#wake();
+    }
+  }
+
+  onEnd() {
+    this.isOver = true;
+    if (this.#isStream) {
+      this.connection?.resume();
+    }
+    this.#wake();
+  }
+
+  /** @type {Receiver["onError"]} */
+  onError(cause) {
+    if (!this.isOver) {
+      this.isOver = true;
+      this.#break = { cause };
+      this.connection?.reset(cause);
+      this.#wake();
+    }
+  }
+
+  get #isStream() {
+    return this.#request.isWatch && this.#status === 200;
   }
 
   get isOverdue() {
@@ -81,7 +146,7 @@ export class Exchange {
 
   /** Whether a response is arriving, however slowly. */
   get isReceiving() {
-    return this.#hasHead && !this.isOverdue;
+    return this.#status !== 0 && !this.isOverdue;
   }
 
   #noteProgress() {
@@ -92,33 +157,34 @@ export class Exchange {
   }
 
   /** @returns {Promise<Answer>} */
-  async #readAnswer() {
-    const response = await this.#response;
-    /** @type {Buffer[]} */
-    const chunks = [];
-    if (!this.#request.isWatch || response.statusCode !== 200) {
-      response.on("data", (chunk) => {
-        chunks.push(chunk);
-        this.#noteProgress();
-      });
-      await once(response, "end");
+  async #receive() {
+    await this.#wait();
+    const body = this.#isStream ? Buffer.alloc(0) : joined(this.#chunks);
+    const answer = { status: this.#status, headers: this.#headers, body };
+    const error = this.#break ? this.#failure(this.#break.cause) : this.#judge(answer);
+    this.node.report(this.#request.target, this.#startedAt, error);
+    if (this.#break || error) {
+      throw error;
     }
-    return { status: response.statusCode ?? 0, headers: response.headers, body: Buffer.concat(chunks) };
+    return answer;
   }
 
-  async #receive() {
-    const answer = await this.#wait(this.#readAnswer());
+  /**
+   * Returns the error in an answer, if it has one.
+   * @param {Answer} answer
+   */
+  #judge(answer) {
     this.node.pending.delete(this);
     this.node.markAnswered(answer.headers.date);
     if (answer.status === 200) {
-      return answer;
+      return undefined;
     }
     const error = errorOf(answer, this.#request.isWrite ?? false);
     // An error without a code is not a node's own, so another node may serve the next call.
     if (error instanceof Unavailable || error instanceof UnknownOutcome || error.code === "") {
       this.node.markFailed();
     }
-    throw error;
+    return error;
   }
 
   /**
@@ -126,77 +192,75 @@ export class Exchange {
    * @returns {AsyncGenerator<string, never>}
    */
   async *lines() {
-    const close = () => this.#outgoing.destroy();
+    const { signal } = this.#request;
+    const close = () => this.onError(signal?.reason);
     // An abort must close the connection even while nobody asks for the next line.
-    this.#request.signal?.addEventListener("abort", close);
+    signal?.addEventListener("abort", close);
     try {
-      const chunks = (await this.#response).setEncoding("utf8")[Symbol.asyncIterator]();
+      const decoder = new StringDecoder();
       let unfinished = "";
       while (true) {
-        const chunk = await this.#wait(chunks.next());
-        if (chunk.done) {
+        if (this.#chunks.length > 0) {
+          const lines = decoder.write(joined(this.#chunks.splice(0))).split("\n");
+          lines[0] = unfinished + lines[0];
+          unfinished = lines.pop() ?? "";
+          yield* lines;
+        } else if (this.#break) {
+          throw this.#failure(this.#break.cause);
+        } else if (this.isOver) {
           throw new Unavailable(`the stream from ${this.node.name} has ended`);
+        } else {
+          this.connection?.resume();
+          await this.#wait();
         }
-        const lines = chunk.value.split("\n");
-        lines[0] = unfinished + lines[0];
-        unfinished = lines.pop();
-        yield* lines;
       }
     } finally {
-      this.#request.signal?.removeEventListener("abort", close);
+      signal?.removeEventListener("abort", close);
       close();
     }
   }
 
   /** Ends an exchange for which nobody waits any longer. If nothing was sent yet, nothing will be. */
   giveUp() {
-    this.#close();
-    this.#interrupt(GIVEN_UP);
+    this.#stopWaiting();
+    this.onError(GIVEN_UP);
   }
 
-  /**
-   * Awaits a step of the exchange. If that fails, takes too long or is aborted, the exchange ends.
-   * @template T @param {Promise<T>} step @returns {Promise<T>}
-   */
-  async #wait(step) {
+  /** Waits for the response, or for more of a stream. If that takes too long or is aborted, the exchange ends. */
+  #wait() {
     const { signal } = this.#request;
-    const { promise, resolve, reject } = Promise.withResolvers();
-    const cancelTimeout = startTimeout(this.#timeoutMs, () => reject(new Timeout("timed out")));
-    this.#interrupt = reject;
-    step.then(resolve, reject);
-    try {
-      return await onAbort(promise, signal, () => reject(signal?.reason));
-    } catch (cause) {
-      this.#close();
-      throw cause === GIVEN_UP ? cause : this.#failure(cause);
-    } finally {
+    /** @type {PromiseWithResolvers<void>} */
+    const { promise, resolve } = Promise.withResolvers();
+    const cancelTimeout = startTimeout(this.#timeoutMs, () => this.onError(new Timeout("timed out")));
+    this.#wake = () => {
       cancelTimeout();
-    }
+      resolve();
+    };
+    return onAbort(promise, signal, () => this.onError(signal?.reason));
   }
 
-  #close() {
+  #stopWaiting() {
     if (this.node.pending.delete(this) && this.isOverdue) {
       this.node.markSilent();
     }
-    // After a whole response, the socket is back in the pool.
-    if (this.socket && !this.#outgoing.destroyed) {
-      this.node.pool.reset(this.socket);
-    }
-    this.#outgoing.destroy();
   }
 
   /** @param {any} cause */
   #failure(cause) {
+    if (cause === GIVEN_UP) {
+      return cause;
+    }
+    this.#stopWaiting();
     const { isWrite, signal } = this.#request;
-    const mayHaveWritten = isWrite && this.socket !== undefined && !this.node.pool.isConnectError(cause);
+    const mayHaveWritten = isWrite && this.connection !== undefined && !(cause instanceof Ignored);
     // The callers' time may suffice for a request, but not for connecting as well.
     const isOutOfTime = signal?.aborted || cause instanceof Timeout;
-    if (isOutOfTime && this.socket && !this.#outgoing.reusedSocket && !this.#hasHead) {
+    if (isOutOfTime && this.connection && !this.connection.hasServed && this.#status === 0) {
       this.node.pool.openSpare();
     }
     if (signal?.aborted) {
       // Callers whose deadline is too short for a call to become overdue must get away from a frozen node too.
-      if (!this.#hasHead && this.node.isQuiet) {
+      if (this.#status === 0 && this.node.isQuiet) {
         this.node.markSilent();
       }
       return mayHaveWritten ? new UnknownOutcome("the write was aborted", { cause }) : signal.reason;
@@ -209,4 +273,19 @@ export class Exchange {
     const Kind = mayHaveWritten ? UnknownOutcome : Unavailable;
     return new Kind(`no answer from ${this.node.name}: ${cause.message || cause.code}`, { cause });
   }
+}
+
+/** @type {(request: Request, node: Node) => string} */
+function textOf({ target, body, isWrite, idempotencyKey, repeats }, node) {
+  const ownKey = idempotencyKey === undefined ? "" : headerLine("Idempotency-Key", idempotencyKey);
+  const rest = `${target} HTTP/1.1\r\n${node.headers()}${repeats?.headers(node) ?? ownKey}`;
+  if (!isWrite && body === undefined) {
+    return `GET ${rest}\r\n`;
+  }
+  return `POST ${rest}Content-Length: ${Buffer.byteLength(body ?? "")}\r\n\r\n${body ?? ""}`;
+}
+
+/** @type {(chunks: Buffer[]) => Buffer} */
+function joined(chunks) {
+  return chunks.length === 1 ? chunks[0] : Buffer.concat(chunks);
 }

@@ -1,2 +1,2 @@
 export { Client, unchanged } from "./client.js";
-export { ConditionFailed, KvError, Unavailable, UnknownOutcome } from "./errors.js";
+export { ConditionFailed, KvError, LeaseLost, Unavailable, UnknownOutcome } from "./errors.js";

@@ -1,10 +1,13 @@
 // One node of the cluster, and its health.
 
+import { Dialer } from "./dial.js";
 import { Exchange } from "./exchange.js";
 import { Pool } from "./pool.js";
 import { OVERDUE_MS } from "./waiting.js";
 
 /** @import { SecureContext } from "node:tls" */
+/** @import { ClientOptions } from "./api.js" */
+/** @typedef {{ headers: () => string, onAttempt: ClientOptions["onAttempt"], secureContext?: SecureContext }} Setup */
 
 export class Node {
   failedAt = -Infinity;
@@ -19,14 +22,30 @@ export class Node {
   /** The header Date of the last answer. */
   #date = "";
   #isProbed = false;
+  #setup;
 
-  /** @param {string} address @param {Record<string, string>} headers @param {SecureContext} [secureContext] */
-  constructor(address, headers, secureContext) {
+  /** @param {string} address @param {Setup} setup */
+  constructor(address, setup) {
     const url = urlOf(address);
     this.name = url.host;
     this.origin = url.origin;
-    this.pool = new Pool(url, secureContext);
-    this.headers = { ...headers, Host: this.name };
+    this.pool = new Pool(new Dialer(url, setup.secureContext));
+    this.#setup = setup;
+  }
+
+  /** Returns the header lines of an attempt. */
+  headers() {
+    return `Host: ${this.name}\r\n${this.#setup.headers()}`;
+  }
+
+  /** @param {string} target @param {number} startedAt @param {unknown} error */
+  report(target, startedAt, error) {
+    const { onAttempt } = this.#setup;
+    if (onAttempt) {
+      const attempt = { node: this.name, path: target.split("?", 1)[0], ms: performance.now() - startedAt, error };
+      // What the callback throws must not pass for the outcome of a write.
+      queueMicrotask(() => onAttempt(attempt));
+    }
   }
 
   get hasAnswered() {

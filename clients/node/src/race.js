@@ -40,6 +40,10 @@ export class Race {
     this.#timeoutMs = timeoutMs;
   }
 
+  get keepsLease() {
+    return this.#request.leaseHedgeMs !== undefined;
+  }
+
   /** @param {Node} node */
   add(node) {
     const { repeats, signal } = this.#request;
@@ -75,13 +79,13 @@ export class Race {
     this.#wake();
   }
 
-  /** Returns the winner, or nothing once an exchange has failed or OVERDUE_MS have passed. */
+  /** Returns the winner, or nothing once an exchange has failed or it is time for a hedge. */
   async wait() {
     if (this.#winner === undefined && this.exchanges.size > 0) {
       /** @type {PromiseWithResolvers<void>} */
       const { promise, resolve } = Promise.withResolvers();
       this.#wake = resolve;
-      const cancelTimeout = startTimeout(OVERDUE_MS, resolve);
+      const cancelTimeout = startTimeout(Math.min(this.#request.leaseHedgeMs ?? Infinity, OVERDUE_MS), resolve);
       await promise;
       cancelTimeout();
     }

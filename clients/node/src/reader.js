@@ -32,7 +32,8 @@ export class Reader {
     }
     const { promise, resolve, reject } = Promise.withResolvers();
     const row = onAbort(promise, signal, () => reject(signal?.reason));
-    const id = `${settings.consistency} ${settings.timeoutMs} ${settings.retryForMs}`;
+    const { consistency, timeoutMs, retryForMs, leaseHedgeMs, at } = settings;
+    const id = `${consistency} ${timeoutMs} ${retryForMs} ${leaseHedgeMs} ${JSON.stringify(at)}`;
     const group = this.#gets.get(id) ?? { settings, gets: [] };
     group.gets.push({ key, signal, promise, resolve, reject });
     this.#gets.set(id, group);
@@ -41,7 +42,7 @@ export class Reader {
 
   /** @param {string[]} keys @param {Settings} settings @param {AbortSignal} [signal] @param {RetryRules} [rules] */
   async readMany(keys, settings, signal, rules) {
-    const query = { format: "ndjson", consistency: settings.consistency };
+    const query = { format: "ndjson", consistency: settings.consistency, at: settings.at };
     const request = { target: target("/mget", query), body: JSON.stringify({ keys }), signal };
     const rows = rowsOf(await this.#cluster.request(request, settings, rules));
     return new Map(rows.map((row) => [row.key, row]));
@@ -66,7 +67,7 @@ export class Reader {
 
   /** @param {Get} get @param {Settings} settings @param {RetryRules} [rules] */
   async #serveOne({ key, signal, resolve, reject }, settings, rules) {
-    const request = { target: target("/get", { key, consistency: settings.consistency }), signal };
+    const request = { target: target("/get", { key, consistency: settings.consistency, at: settings.at }), signal };
     try {
       const { headers, body } = await this.#cluster.request(request, settings, rules);
       resolve(new Row(key, body, String(headers["x-kv-version"]), seconds(headers["x-kv-ttl"])));

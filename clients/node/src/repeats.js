@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 
 import { hasCode, KvError, Unavailable, UnknownOutcome } from "./errors.js";
+import { headerLine } from "./headers.js";
 
 /** @import { Answer, Request } from "./exchange.js" */
 /** @import { Node } from "./node.js" */
@@ -51,7 +52,7 @@ export class Repeats {
     if (!this.isInDoubt) {
       this.#untilMs = Math.round(node.clockMs + this.#durationMs);
     }
-    return { "Idempotency-Key": this.#key, "X-KV-Until": String(this.#untilMs) };
+    return `${headerLine("Idempotency-Key", this.#key)}X-KV-Until: ${this.#untilMs}\r\n`;
   }
 
   /**

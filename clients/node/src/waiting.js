@@ -6,6 +6,11 @@ import { Unavailable } from "./errors.js";
 
 // A call is overdue once it has had no response for this long. Other nodes are then preferred, and a read is hedged.
 export const OVERDUE_MS = 300;
+// The pause before a retry doubles from the first to the longest.
+export const FIRST_PAUSE_MS = 20;
+export const LONGEST_PAUSE_MS = 1000;
+// Node runs a timer with a longer delay at once.
+export const TIMER_MS_MAX = 2 ** 31 - 1;
 
 /** A node has taken longer than one of the client's own timeouts. */
 export class Timeout extends Error {}
@@ -72,6 +77,20 @@ export function startTimeout(ms, giveUp) {
     clearTimeout(timer);
     clearImmediate(afterInput);
   };
+}
+
+/** @type {Promise<void> | undefined} */
+let nextPolling;
+
+/** Waits for a whole turn of the event loop. The callers of one tick go on together. */
+export function afterPolling() {
+  nextPolling ??= new Promise((resolve) => {
+    setImmediate(() => {
+      nextPolling = undefined;
+      setImmediate(resolve);
+    });
+  });
+  return nextPolling;
 }
 
 /** A token bucket. */

@@ -2,17 +2,19 @@
 
 import { target, withRow } from "./encoding.js";
 import { Unavailable } from "./errors.js";
-import { onAbort, sleep } from "./waiting.js";
+import { LONGEST_PAUSE_MS, onAbort, sleep } from "./waiting.js";
 
-/** @import { WatchOptions } from "./api.js" */
+/** @import { WatchLine, WatchOptions } from "./api.js" */
 /** @import { Cluster } from "./cluster.js" */
 /** @typedef {Record<string, string | undefined>} Query */
 
 // A watch asks for a line every second, so a silence of this length means that its connection is broken.
 const HEARTBEAT_SILENCE_MS = 4000;
-const LONGEST_PAUSE_MS = 1000;
 
-/** @param {Cluster} cluster @param {Query} query @param {AbortSignal} closing @param {WatchOptions} options */
+/**
+ * @param {Cluster} cluster @param {Query} query @param {AbortSignal} closing @param {WatchOptions} options
+ * @returns {AsyncGenerator<WatchLine, void>}
+ */
 export async function* watch(cluster, query, closing, { signal, onBreak }) {
   const ending = new AbortController();
   /** @type {PromiseWithResolvers<void>} */

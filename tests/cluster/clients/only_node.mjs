@@ -2,45 +2,17 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
-import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import dns from "node:dns";
 import { getEventListeners, once } from "node:events";
-import http from "node:http";
 import net from "node:net";
 import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 
 import { Client, Unavailable } from "../../../clients/node/src/index.js";
+import { outcomes, record, recordPaths, refusal, stub, times } from "./node_stubs.mjs";
 
 const { NODE, CLIENT_TOKEN: token } = process.env;
 const kv = new Client([NODE], { token });
-
-const times = (count, call) => Array.from({ length: count }, (_, number) => call(number));
-const outcomes = async (calls) => (await Promise.allSettled(calls)).map(({ value, reason }) => reason ?? value);
-
-/** Returns the list to which the messages of a diagnostics channel are added during the test. */
-function record(t, channel, pick) {
-  const seen = [];
-  const listener = (message) => seen.push(pick(message));
-  subscribe(channel, listener);
-  t.after(() => unsubscribe(channel, listener));
-  return seen;
-}
-
-const recordPaths = (t) => record(t, "http.client.request.start", ({ request }) => request.path.split("?")[0]);
-
-/** Starts a server that calls `answer` for each request. */
-async function stub(t, answer) {
-  const server = http.createServer((request, response) => answer(response, request));
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => {
-    server.close();
-    server.closeAllConnections();
-  });
-  return Object.assign(server, { name: `127.0.0.1:${server.address().port}` });
-}
-
-const refusal = (status, error) => (response) => response.writeHead(status).end(JSON.stringify({ error }));
 
 test("a value is text only if it is UTF-8", async () => {
   await kv.batch({ "own/bytes": Uint8Array.of(0x22, 0xff, 0x22), "own/marked": "\ufeffa" });
@@ -309,21 +281,6 @@ test("an answer that arrives while the event loop is blocked counts", async (t) 
   const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1.5 * timeoutMs);
   const server = await stub(t, (response) => response.end(block));
   await new Client([server.name], { timeoutMs }).delete("a");
-});
-
-test("requests name their node, and pass through an interceptor that replaces the agent", async (t) => {
-  const { request } = http;
-  t.mock.method(http, "request", (options) => {
-    assert.equal(`${options.host}:${options.port}`, NODE);
-    const agent = new http.Agent();
-    agent.createConnection = (...parameters) => {
-      const socket = options.agent.createConnection(...parameters);
-      assert.ok(socket instanceof net.Socket);
-      return socket;
-    };
-    return request({ ...options, agent });
-  });
-  await new Client([NODE], { token, retryForMs: 0 }).put("own/intercepted", "");
 });
 
 test("closing ends the retries of a get of the same tick", async (t) => {

@@ -1,0 +1,70 @@
+// A map that a watch keeps current.
+
+import { Unavailable } from "./errors.js";
+import { Instant } from "./instant.js";
+import { onAbort } from "./waiting.js";
+
+/** @import * as api from "./api.js" */
+
+/** @implements {api.Mirror} */
+export class Mirror {
+  /** @type {Map<string, api.Row>} */
+  rows = new Map();
+  /** @type {unknown} */
+  error;
+  #confirmedAt = new Instant();
+  #ending = new AbortController();
+
+  /**
+   * Resolves once the mirror has its first rows.
+   * @param {api.Client} client @param {string} prefix @param {AbortSignal | undefined} signal
+   */
+  static async open(client, prefix, signal) {
+    const mirror = new Mirror();
+    const lines = client.watch(prefix, { signal: mirror.#ending.signal });
+    /** @type {PromiseWithResolvers<void>} */
+    const { promise, resolve, reject } = Promise.withResolvers();
+    mirror.#follow(lines, resolve).catch((error) => reject((mirror.error = error)));
+    await onAbort(promise, signal, () => mirror.#ending.abort(signal?.reason));
+    return mirror;
+  }
+
+  get ageMs() {
+    return this.#confirmedAt.ageMs;
+  }
+
+  close() {
+    this.#ending.abort();
+  }
+
+  [Symbol.dispose]() {
+    this.close();
+  }
+
+  /** @param {AsyncIterable<api.WatchLine>} lines @param {() => void} onConfirmed */
+  async #follow(lines, onConfirmed) {
+    /**
+     * Readers see a state only when it is whole.
+     * @type {Map<string, api.Row>}
+     */
+    let target = new Map();
+    for await (const line of lines) {
+      if (line.state === "begin") {
+        target = new Map();
+      } else if (line.state === "end") {
+        this.rows.clear();
+        target.forEach((row, key) => this.rows.set(key, row));
+        target = this.rows;
+      } else if (line.row) {
+        target.set(line.row.key, line.row);
+      } else if (line.key !== undefined) {
+        target.delete(line.key);
+      }
+      if (target === this.rows && line.next !== undefined && line.waiting_for === undefined) {
+        this.#confirmedAt = new Instant();
+        onConfirmed();
+      }
+    }
+    throw new Unavailable("the client was closed");
+  }
+}
