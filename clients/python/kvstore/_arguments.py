@@ -71,11 +71,14 @@ def as_item(item: Json) -> Json:
     return encoded
 
 
+def quoted(text: str) -> str:
+    return text if _is_safe_in_query(text) else quote_plus(text)
+
+
 def as_target(path: str, query: Query) -> str:
     """Returns the path with those parameters that have a value."""
     pairs = []
     for name, value in query.items():
         if value is not None:
-            text = value.decode() if isinstance(value, bytes) else str(value)
-            pairs.append(f"{name}={text if _is_safe_in_query(text) else quote_plus(text)}")
+            pairs.append(f"{name}={quoted(value.decode() if isinstance(value, bytes) else str(value))}")
     return f"{path}?{'&'.join(pairs)}"

@@ -1,6 +1,7 @@
 """The calls that are one request each. They are the methods of `AsyncClient`, and `Client` runs them to their end."""
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 
@@ -16,6 +17,7 @@ from ._arguments import (
     as_key,
     as_moment,
     as_target,
+    quoted,
 )
 from ._base import BaseClient
 from ._errors import NO_RECEIPT_CODES, SETTLING_CODES, Error, UnknownOutcome
@@ -25,14 +27,21 @@ from ._rows import Row, parse_rows
 
 # An item of a transaction that has only these fields writes nothing.
 READING_FIELDS = {"key", "if", "if_value"}
+# From this size on, a value is sent as it is, because base64 would cost more than the rest of the call.
+LARGE_VALUE_BYTES = 4096
+
+# A proxy may rewrite a path with other characters, empty segments, or segments of dots.
+_is_safe_in_path = re.compile(r"\w[\w.:-]*(/\w[\w.:-]*)*", re.ASCII).fullmatch
 
 
 async def get(self: BaseClient, key: Key, *, at: Moment | None = None) -> Row | None:
     """Returns the row of a key, now or `at` an earlier moment, or None if it has no value."""
     key = as_key(key)
-    request = Request(as_target("/get", {"key": key, "consistency": self._consistency, "at": as_moment(at)}))
+    target = f"/get?key={quoted(key)}&consistency={quoted(self._consistency)}"
+    if at is not None:
+        target += f"&at={quoted(str(as_moment(at)))}"
     try:
-        response = await self._cluster.send(request, self._timeout, self._retry_for)
+        response = await self._cluster.send(Request(target), self._timeout, self._retry_for)
     except Error as error:
         if error.code == "not_found":
             return None
@@ -44,7 +53,7 @@ async def mget(self: BaseClient, keys: Iterable[AnyKey], *, at: Moment | None = 
     """Reads up to 1,000 keys in one request, and returns the rows of those that have a value."""
     if isinstance(keys, str | bytes):
         raise TypeError('keys must be a list such as ["a", "b"]')
-    wanted = {as_key(key): key for key in keys}
+    wanted = {key if type(key) is str else as_key(key): key for key in keys}
     if not wanted:
         return {}
     target = as_target("/mget", {"format": "ndjson", "consistency": self._consistency, "at": as_moment(at)})
@@ -63,9 +72,14 @@ async def put(
 ) -> str:
     """Writes a value, and returns its version."""
     key = as_key(key)
-    target = as_target("/put", {"if": condition, "ttl": as_duration(ttl), "consistency": self._consistency})
+    data = value.encode() if isinstance(value, str) else value
+    if isinstance(data, bytes) and len(data) >= LARGE_VALUE_BYTES and _is_safe_in_path(key):
+        path, body = f"/kv/{key}", data
+    else:
+        path, body = "/put", _write_item(key, data).encode()
+    target = as_target(path, {"if": condition, "ttl": as_duration(ttl), "consistency": self._consistency})
     locked_keys = [key] if condition is not None or ttl == "keep" else []
-    request = Request(target, _write_item(key, value).encode(), True, locked_keys, idempotency_key)
+    request = Request(target, body, True, locked_keys, idempotency_key)
     return (await _write(self, request)).version()
 
 

@@ -1,6 +1,5 @@
 """The rules of failover: which node gets an attempt, and whether and when to try again."""
 
-import math
 import os
 import random
 import secrets
@@ -248,8 +247,7 @@ class Cluster:
         if winner is None or winner.response.status != 200:
             node.mark_failed()
             return False
-        node.failed_at = -math.inf
-        self.nodes.preferred = node
+        self.nodes.prefer(node)
         return True
 
     async def probe_silent_nodes(self, timeout: float, started_at: float) -> Node:

@@ -6,6 +6,7 @@ from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 
 from ._arguments import Json, Key
 from ._base import BaseClient
+from ._cluster import LONGEST_PAUSE_SECONDS
 from ._errors import Unavailable
 from ._hooks import log
 from ._rows import value_of
@@ -62,15 +63,27 @@ class LiveMap(Mapping[str, bytes]):
 
     async def _follow(self) -> None:
         try:
-            while lines := await self._watch.next_items():
-                self._apply(lines[0])
-        except Exception as error:  # noqa: BLE001, because `_start` raises it.
-            self._failure = error
-            if self._has_started.is_set():
-                log.error("the map of %r is no longer kept current: %s", self._watch.query["prefix"], error)
+            while await self._take_line():
+                pass
         finally:
             self._watch.close()
             self._has_started.set()
+
+    async def _take_line(self) -> bool:
+        """Returns whether to go on. Once the map is in use, even a refusal may pass, as when a token is replaced."""
+        try:
+            lines = await self._watch.next_items()
+        except Exception as error:  # noqa: BLE001, because the application's function for the token may raise any.
+            is_news, self._failure = str(error) != str(self._failure), error
+            if not self._has_started.is_set():
+                return False
+            if is_news:
+                log.warning("the map of %r tries again: %s", self._watch.query["prefix"], error)
+            await self._client._runtime.sleep(LONGEST_PAUSE_SECONDS)
+            return True
+        for line in lines or ():
+            self._apply(line)
+        return lines is not None
 
     def _apply(self, line: Json) -> None:
         values = self._values if self._next_values is None else self._next_values

@@ -1,5 +1,6 @@
 """The nodes of a client, in the order in which it prefers them."""
 
+import math
 import random
 import ssl
 from collections.abc import Sequence
@@ -15,8 +16,8 @@ class Nodes:
     def __init__(self, addresses: Sequence[str], tls: ssl.SSLContext | None) -> None:
         self._tls = tls
         self.all: list[Node] = []
+        self._preferred: Node | None = None
         self.replace(addresses)
-        self.preferred = self.all[0]
 
     def replace(self, addresses: Sequence[str]) -> None:
         """The nodes that stay keep their connections and their health."""
@@ -27,17 +28,23 @@ class Nodes:
         nodes = [previous.pop(node.origin, node) for node in created]
         random.shuffle(nodes)
         self.all = nodes
+        if self._preferred not in nodes:
+            self._preferred = nodes[0]
         for removed in previous.values():
             removed.retire()
 
     def best(self) -> Node:
+        node = self._preferred
+        # No rank is better than this one. Most calls end here, and save the ranking.
+        if node and node.failed_at == -math.inf and node.has_answered and not (node.is_silent or node.is_overdue()):
+            return node
         return min(self.all, key=self._rank)
 
     def ranked(self) -> list[Node]:
         return sorted(self.all, key=self._rank)
 
     def _rank(self, node: Node) -> tuple[float, ...]:
-        return node.is_silent, node.is_overdue(), node.failed_at, not node.has_answered, node is not self.preferred
+        return node.is_silent, node.is_overdue(), node.failed_at, not node.has_answered, node is not self._preferred
 
     def is_answering(self, node: Node) -> bool:
         """Says whether a node can be given a write without a probe.
@@ -46,6 +53,12 @@ class Nodes:
         """
         is_in_doubt = node.is_quiet() and any(other.is_overdue() for other in self.all)
         return node.has_answered and not node.is_silent and not is_in_doubt
+
+    def prefer(self, node: Node) -> None:
+        node.failed_at = -math.inf
+        # The nodes may have been replaced while this one was probed.
+        if node in self.all:
+            self._preferred = node
 
     def limit_idle_connections(self) -> None:
         for _ in range(sum(len(node.idle) for node in self.all) - IDLE_CONNECTIONS_MAX):

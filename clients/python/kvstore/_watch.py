@@ -74,6 +74,9 @@ class Watch:
                 self._disconnect()
                 if self._is_wanted():
                     await self._pause_after(error)
+            except BaseException:
+                self._disconnect()
+                raise
         return None
 
     async def _connect(self) -> "_Stream":

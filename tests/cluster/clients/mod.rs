@@ -148,6 +148,10 @@ fn example_in(page: &str, language: &str, node: &Node) -> String {
     let text = std::fs::read_to_string(format!("{ROOT}/{page}")).expect("the page exists");
     let (_, rest) = text.split_once(&format!("```{language}\n")).expect("an example");
     let (source, _) = rest.split_once("```").expect("its end");
+    with_port_of(node, source)
+}
+
+fn with_port_of(node: &Node, source: &str) -> String {
     let port = format!(":{}", node.port);
     source.replace(":8081", &port).replace(":8082", &port).replace(":8083", &port)
 }

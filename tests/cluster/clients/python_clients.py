@@ -5,6 +5,8 @@ import inspect
 import ssl
 import threading
 import time
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import contextmanager
 from functools import partial
 
 import kvstore
@@ -50,6 +52,37 @@ class AsyncioClient:
 
     def __getattr__(self, method):
         return partial(in_loop, getattr(self.client, method))
+
+    @contextmanager
+    def live_map(self, prefix):
+        block = self.client.live_map(prefix)
+        values = in_loop(block.__aenter__)
+        try:
+            yield values
+        finally:
+            in_loop(block.__aexit__, None, None, None)
+
+    @contextmanager
+    def lock(self, *arguments, **options):
+        """Holds the lock in a task, which outlasts its cancellation until the caller's block has ended."""
+        granted, has_left = Future(), asyncio.Event()
+
+        async def hold():
+            async with self.client.lock(*arguments, **options) as lease:
+                granted.set_result(lease)
+                try:
+                    await has_left.wait()
+                finally:
+                    await has_left.wait()
+
+        holding = asyncio.run_coroutine_threadsafe(hold(), LOOP)
+        wait([granted, holding], return_when=FIRST_COMPLETED)
+        try:
+            if granted.done():
+                yield granted.result()
+        finally:
+            in_loop(has_left.set)
+            holding.result()
 
     def scan(self, prefix, **options):
         return iter(partial(in_loop, anext, self.client.scan(prefix, **options), None), None)

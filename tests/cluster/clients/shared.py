@@ -14,11 +14,11 @@ import tempfile
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from unittest import TestCase
 
@@ -637,6 +637,26 @@ def a_read_whose_node_freezes_within_the_response_is_answered_by_another(Client,
         assert list(Client(names(servers), timeout=FOR_EVER, retry_for=0).scan(key)) == []
 
 
+def a_failure_does_not_win_a_hedge(Client, key):
+    def answer(server, refusal, target):
+        if server.is_frozen or target.startswith("/ready"):
+            return ANY_ANSWER
+        has_refused.set()
+        return refusal
+
+    calls = [lambda kv: kv.get("freeze"), lambda kv: kv.put("freeze", "", condition="absent")]
+    for refusal, call in product([(404, "<html>"), OVERLOADED], calls):
+        has_refused = threading.Event()
+        with ThreadPoolExecutor(1) as pool, stubs(2, None) as servers:
+            for server in servers:
+                server.usual_answer = partial(answer, server, refusal)
+            slow = pool.submit(call, Client(names(servers), timeout=FOR_EVER, retry_for=0))
+            has_refused.wait()
+            assert not wait([slow], timeout=OVERDUE_SECONDS).done, slow.exception()
+            servers[0].release.set()
+            assert slow.result()
+
+
 def a_node_that_has_lost_a_read_gets_no_write(Client, key):
     with stubs(3, ANY_ANSWER) as servers:
         kv = Client(names(servers), timeout=FOR_EVER, retry_for=0)
@@ -1039,6 +1059,7 @@ def silence():
     scenarios = [
         a_read_at_a_frozen_node_is_answered_by_another,
         a_read_whose_node_freezes_within_the_response_is_answered_by_another,
+        a_failure_does_not_win_a_hedge,
         a_node_that_has_lost_a_read_gets_no_write,
         a_late_answer_reaches_no_other_call,
         writes_that_are_stuck_at_a_frozen_node_hold_up_no_others,

@@ -1,0 +1,299 @@
+"""Tests the calls of Client and AsyncClient that the shared scenarios lack, on the node in NODE, which has history."""
+
+import asyncio
+import os
+import signal
+import socket
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+from queue import SimpleQueue
+from unittest import mock
+
+from kvstore import AsyncClient, ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome
+from kvstore._queues import REQUESTS_PER_KEY
+from python_clients import AsyncioClient, PythonClient
+from servers import Relay, down, running, silent, stub, stubs
+
+NODE = os.environ["NODE"]
+TOKEN = os.environ["CLIENT_TOKEN"]
+TIME_LIMIT_SECONDS = 280
+FOR_EVER = 2 * TIME_LIMIT_SECONDS
+# Such a lease is first renewed after two seconds.
+TTL = 10
+VALUE = (200, "value", ("X-KV-Version", "1"))
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.01)
+
+
+class BothClients:
+    def setUp(self):
+        self.key = self.id()
+        self.kv = self.Client([NODE], TOKEN)
+        self.addCleanup(self.kv.close)
+
+    def test_a_name_that_hangs_in_the_resolver_holds_up_no_call(self):
+        look_up, has_ended, hanging = socket.getaddrinfo, threading.Event(), []
+        self.addCleanup(has_ended.set)
+
+        def resolve(host, port, **options):
+            if host == "hanging.invalid":
+                hanging.append(host)
+                has_ended.wait()
+            return look_up("127.0.0.1", port, **options)
+
+        with stub() as server, mock.patch("socket.getaddrinfo", resolve), mock.patch("random.shuffle"):
+            name = f"hanging.invalid:{server.server_port}"
+            kv = self.Client([name], timeout=0.1, retry_for=0)
+            for _ in range(3):
+                self.assertRaises(Unavailable, kv.delete, "a")
+            wait_until(lambda: hanging)
+            self.assertEqual(len(hanging), 1)
+            for call in ["get", "delete"]:
+                getattr(self.Client([name, server.name], timeout=FOR_EVER, retry_for=0), call)("a")
+            self.assertEqual(server.calls, ["/get", "/delete"])
+
+    def test_a_read_that_a_proxy_refuses_goes_to_the_next_node(self):
+        with stub((404, "<html>")) as proxy, stub(VALUE) as node, mock.patch("random.shuffle"):
+            self.assertEqual(self.Client([proxy.name, node.name], retry_for=0).get("a").value, b"value")
+        with stub((404, "<html>")) as proxy, self.assertRaisesRegex(Error, "404"):
+            self.Client([proxy.name], retry_for=FOR_EVER).get("a")
+
+    def test_a_response_that_is_not_http_or_has_a_surplus_ends_its_connection(self):
+        with stub() as server:
+            kv = self.Client([server.name], retry_for=0)
+            server.before_answer = lambda output: output.write(b"SSH-2.0\r\n")
+            self.assertRaises(UnknownOutcome, kv.delete, "a")
+            server.before_answer = lambda output: output.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1" * 2)
+            self.assertEqual([kv.get("a").value, kv.get("a").value], [b"1", b"1"])
+            self.assertEqual(len(set(server.clients)), 3)
+
+    def test_large_values_keep_their_keys_and_options(self):
+        value = bytes(range(256)) * 100
+        for key in [f"{self.key}/{end}" for end in ["a.b/c", "../a", "a//b", "a/", "a?b", "é"]]:
+            version = self.kv.put(key, value, "absent", ttl="1h")
+            row = self.kv.get(key)
+            self.assertEqual((row.value, row.version, row.ttl > 3000), (value, version, True))
+            self.assertRaises(ConditionFailed, self.kv.put, key, value, "absent")
+
+    def test_reads_of_the_past_show_one_moment(self):
+        keys = [f"{self.key}/{number}" for number in range(3)]
+        version = self.kv.transaction(*[{"key": key, "value": "old"} for key in keys])[0]["version"]
+        rows = self.kv.scan(f"{self.key}/", page_rows=1, at="now")
+        first = next(rows)
+        self.kv.batch(dict.fromkeys(keys, "new"))
+        self.assertEqual([row.value for row in [first, *rows]], [b"old"] * 3)
+        self.assertEqual(self.kv.get(keys[0], at=version).value, b"old")
+        self.assertEqual([row.value for row in self.kv.mget(keys, at=version).values()], [b"old"] * 3)
+
+    def test_each_attempt_asks_for_the_token(self):
+        tokens = iter([TOKEN, "another-token-of-this-length", "two\nlines"])
+        kv = self.Client([NODE], lambda: next(tokens))
+        self.assertIsNone(kv.get(self.key))
+        self.assertRaisesRegex(Error, "401", kv.get, self.key)
+        self.assertRaises(ValueError, kv.get, self.key)
+
+    def test_headers_are_added_and_checked(self):
+        authorization = {"Authorization": f"Bearer {TOKEN}"}
+        for headers in [authorization, lambda: authorization]:
+            self.assertIsNone(self.Client([NODE], headers=headers).get(self.key))
+        for wrong in [{"a": "b\r\nc: d"}, {"a b": "c"}, {"Content-Length": "0"}, {"idempotency-key": "a"}]:
+            self.assertRaises(ValueError, self.Client, [NODE], headers=wrong)
+
+    def test_each_attempt_is_reported(self):
+        attempts = []
+        with down() as address, stub(VALUE) as server, mock.patch("random.shuffle"):
+            self.Client([address, server.name], on_attempt=attempts.append).get("a")
+        reported = [(attempt.node, attempt.path, type(attempt.error)) for attempt in attempts]
+        self.assertEqual(reported, [(address, "/get", Unavailable), (server.name, "/get", type(None))])
+        with self.assertLogs("kvstore", "ERROR"):
+            self.assertEqual(self.Client([NODE], TOKEN, on_attempt=lambda _: 1 / 0).incr(self.key), 1)
+
+    def test_a_map_follows_the_changes(self):
+        old, new = f"{self.key}/old", f"{self.key}/new"
+        self.kv.put(old, b"\xff")
+        with self.kv.live_map(f"{self.key}/") as values:
+            self.assertEqual(dict(values), {old: b"\xff"})
+            self.kv.batch({old: None, new: "text"})
+            wait_until(lambda: dict(values.items()) == {new: b"text"})
+
+    def test_a_map_ages_until_a_new_state_is_complete(self):
+        def state(key):
+            return f'{{"state":"begin","next":"0"}}\n{{"key":"{key}","value":""}}\n'
+
+        end = '{"state":"end","next":"a"}\n'
+        with stub((200, state("first") + end), (200, state("partial"))) as server, self.assertLogs("kvstore"):
+            server.usual_answer = (401, '{"error":"wrong_token"}')
+            with self.Client([server.name]).live_map("") as values:
+                confirmed_before = time.monotonic()
+                wait_until(lambda: len(server.calls) > 2)
+                self.assertEqual(list(values), ["first"])
+                self.assertLessEqual(time.monotonic() - confirmed_before, values.age)
+                server.answers = [(200, state("second") + end)]
+                wait_until(lambda: list(values) == ["second"])
+
+    def test_a_map_without_values_is_an_error(self):
+        with self.assertRaisesRegex(Error, "401"), self.Client([NODE]).live_map(""):
+            self.fail()
+        with down() as address, self.assertRaises(Unavailable):
+            kv = self.Client([address], timeout=0.1, retry_for=0)
+            with kv.live_map(""):
+                self.fail()
+
+    def test_holders_take_turns_and_have_growing_tokens(self):
+        tokens = []
+
+        def hold(_):
+            with self.kv.lock(self.key, 60) as lease:
+                tokens.append(lease.token)
+                self.assertEqual(self.kv.incr(f"{self.key}/holders"), 1)
+                self.kv.transaction(lease.guard, {"key": f"{self.key}/holders", "by": -1})
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(hold, range(12)))
+        self.assertEqual(tokens, sorted(set(tokens)))
+        self.assertIsNone(self.kv.get(self.key))
+
+    def test_a_lock_has_a_name_and_a_limited_wait(self):
+        self.assertIsNone(self.kv.leader(self.key))
+        with self.kv.lock(self.key, 60, name="a b") as lease:
+            self.assertEqual(self.kv.leader(self.key), "a b")
+            for wait in [0, 0.2]:
+                with self.assertRaises(ConditionFailed), self.kv.lock(self.key, 60, name="a b", wait=wait):
+                    self.fail()
+            self.assertTrue(lease.is_held)
+        self.assertFalse(lease.is_held)
+        with self.assertRaises(ValueError), self.kv.lock(self.key, 1):
+            self.fail()
+
+    def test_a_guard_holds_for_its_whole_term_and_no_later_one(self):
+        with self.kv.lock(self.key, TTL) as lease:
+            wait_until(lambda: self.kv.get(self.key).version != lease.token)
+            self.kv.transaction(lease.guard, {"key": f"{self.key}/result", "value": ""})
+        with self.kv.lock(self.key, TTL), self.assertRaises(ConditionFailed):
+            self.kv.transaction(lease.guard, {"key": f"{self.key}/result", "value": ""})
+
+    def test_a_lock_survives_writes_with_an_unknown_outcome(self):
+        attempts = SimpleQueue()
+        with running(Relay(NODE)) as relay:
+            kv = self.Client([relay.name], TOKEN, retry_for=0, on_attempt=attempts.put)
+            relay.answers_to_lose = 1
+            with kv.lock(self.key, TTL) as lease:
+                relay.answers_to_lose = 1
+                puts = (type(attempt.error) for attempt in iter(attempts.get, None) if attempt.path == "/put")
+                acquisition, renewal = [UnknownOutcome, type(None)], [UnknownOutcome, ConditionFailed, type(None)]
+                for outcome in acquisition + renewal:
+                    self.assertIn(outcome, puts)
+                self.assertTrue(lease.is_held)
+                relay.answers_to_lose = 1
+        self.assertIsNone(self.kv.get(self.key))
+
+    def test_a_lock_that_somebody_else_has_written_is_lost_and_left_alone(self):
+        for waits in [False, True]:
+            with self.assertRaises(LeaseLost), self.kv.lock(f"{self.key}/{waits}", TTL) as lease:
+                self.kv.put(f"{self.key}/{waits}", "other", "any")
+                wait_until(lambda: not (waits and lease.is_held))  # noqa: B023
+            self.assertEqual(self.kv.leader(f"{self.key}/{waits}"), "other")
+
+    def test_a_lease_is_lost_for_good_after_a_suspend(self):
+        with self.assertRaises(LeaseLost), self.kv.lock(self.key, 60) as lease:
+            with mock.patch("time.time", return_value=time.time() + 60):
+                self.assertFalse(lease.is_held)
+            self.assertFalse(lease.is_held)
+
+    def test_closing_the_client_ends_a_lease(self):
+        with self.assertRaises(LeaseLost), self.kv.lock(self.key, FOR_EVER) as lease:
+            self.kv.close()
+            self.assertFalse(lease.is_held)
+        wait_until(lambda: self.kv.get(self.key) is None)
+
+    def test_a_holder_that_locks_in_a_loop_lets_a_waiter_in(self):
+        def wait_for_turn():
+            with self.Client([NODE], TOKEN).lock(self.key, 60):
+                pass
+
+        with ThreadPoolExecutor(1) as pool:
+            with self.kv.lock(self.key, 60):
+                waiter = pool.submit(wait_for_turn)
+            while not waiter.done():
+                with self.kv.lock(self.key, 60):
+                    pass
+            waiter.result()
+
+
+class Blocking(BothClients, unittest.TestCase):
+    Client = PythonClient
+
+
+class Asyncio(BothClients, unittest.TestCase):
+    Client = AsyncioClient
+
+
+class Cancellation(unittest.IsolatedAsyncioTestCase):
+    async def test_a_cancelled_write_is_reset(self):
+        with silent() as server:
+            attempts = []
+            kv = AsyncClient([server.name], timeout=FOR_EVER, on_attempt=attempts.append)
+            for seconds in (0.05 * 2**step for step in count()):
+                with self.assertRaises(TimeoutError):
+                    await asyncio.wait_for(kv.put("a", ""), seconds)
+                if isinstance(attempts[-1].error, UnknownOutcome):
+                    break
+            self.assertEqual(server.endings.get(), "reset")
+
+    async def test_a_write_that_is_cancelled_in_a_queue_is_never_sent(self):
+        with stubs(1, VALUE) as (server,):
+            async with AsyncClient([server.name], timeout=FOR_EVER) as kv:
+                writes = [asyncio.create_task(kv.delete("held", "present")) for _ in range(REQUESTS_PER_KEY)]
+                queued = asyncio.create_task(kv.put("held", "", "absent"))
+                for _ in writes:
+                    await asyncio.to_thread(server.held.get)
+                queued.cancel()
+                server.release.set()
+                await asyncio.gather(*writes)
+                await kv.delete("held", "present")
+                self.assertEqual(set(server.calls), {"/delete"})
+
+    async def test_a_lost_lease_cancels_its_block(self):
+        async with AsyncClient([NODE], TOKEN) as kv:
+            with down() as address, self.assertRaises(LeaseLost):
+                async with kv.lock(self.id(), 5):
+                    kv.set_nodes([address])
+                    await asyncio.Event().wait()
+
+    async def test_a_cancelled_holder_releases_its_lock(self):
+        async with AsyncClient([NODE], TOKEN) as kv:
+            with self.assertRaises(TimeoutError):
+                async with asyncio.timeout(None) as deadline, kv.lock(self.id(), FOR_EVER):
+                    deadline.reschedule(0)
+                    await asyncio.Event().wait()
+            self.assertIsNone(await kv.get(self.id()))
+
+    async def test_a_lock_whose_acquisition_is_cancelled_is_deleted(self):
+        def cancel_after_write(attempt):
+            if attempt.path == "/put":
+                raise asyncio.CancelledError
+
+        async with AsyncClient([NODE], TOKEN, on_attempt=cancel_after_write) as kv:
+            with suppress(asyncio.CancelledError):
+                async with kv.lock(self.id(), FOR_EVER):
+                    self.fail()
+            while await kv.get(self.id()):
+                pass
+
+
+class EventLoops(unittest.TestCase):
+    def test_a_client_outlasts_its_event_loop(self):
+        kv = AsyncClient([NODE], TOKEN)
+        self.assertEqual([asyncio.run(kv.incr(self.id())) for _ in range(3)], [1, 2, 3])
+        asyncio.run(kv.close())
+
+
+signal.alarm(TIME_LIMIT_SECONDS)
+unittest.main(warnings="ignore")
