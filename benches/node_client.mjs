@@ -1,5 +1,6 @@
 // node benches/node_client.mjs NODE VALKEY prints the CPU time of this process for a call of our client and of ioredis.
 // NODE and VALKEY are the host:port of servers to which it may write keys that begin with "bench/".
+// It needs "npm install" in clients/node, and "npm install --prefix target/bench-node ioredis".
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
@@ -11,8 +12,8 @@ const Redis = createRequire(new URL("../target/bench-node/", import.meta.url))("
 const VALUE = "v".repeat(100);
 const KEYS = Array.from({ length: 64 }, (_, number) => `bench/${number}`);
 // The clients take turns, so that a busy machine slows both alike.
-const WARM_UP_TURNS = 3;
-const TURNS = 9;
+const WARM_UP_TURNS = 10;
+const TURNS = 11;
 
 const [node = "localhost:8081", valkey = "localhost:6379"] = process.argv.slice(2);
 const kv = new Client([node]);
@@ -42,10 +43,10 @@ function median(times) {
 
 console.log("| Call | Ours, µs | ioredis, µs | Ratio |\n|---|---:|---:|---:|");
 for (const [name, calls, atOnce, rounds] of [
-  ["put", put, 1, 2000],
-  ["get", get, 1, 2000],
-  ["64 puts at once", put, 64, 100],
-  ["64 gets at once", get, 64, 100],
+  ["put", put, 1, 1000],
+  ["get", get, 1, 1000],
+  ["64 puts at once", put, 64, 50],
+  ["64 gets at once", get, 64, 50],
 ]) {
   const times = { ours: [], theirs: [] };
   for (let turn = 0; turn < WARM_UP_TURNS + TURNS; turn++) {

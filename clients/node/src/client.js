@@ -104,10 +104,11 @@ export class Client {
   async put(key, value, options = {}) {
     checkOptions(options, "condition", "ttl", "idempotencyKey", "signal");
     const query = { if: options.condition, ttl: duration(options.ttl), consistency: this.#consistency };
-    const body = { key: checkedKey(key), base64: base64(value) };
+    // Base64 needs no escapes, so this spares JSON.stringify a pass over the value.
+    const body = `{"key":${JSON.stringify(checkedKey(key))},"base64":"${base64(value)}"}`;
     const isConditional = options.condition !== undefined || options.ttl === "keep";
     const answer = await this.#write(target("/put", query), options, body, isConditional ? [key] : []);
-    return String(answer.headers["x-kv-version"]);
+    return String(answer.headers.get("x-kv-version"));
   }
 
   /** @type {api.Client["delete"]} */
@@ -122,7 +123,7 @@ export class Client {
     checkOptions(options, "ttl", "ends", "signal");
     const items = encoding.batchItems(values);
     const query = { ttl: duration(options.ttl), ends: encoding.unixMs(options.ends), consistency: this.#consistency };
-    await this.#write(target("/batch", query), options, { items });
+    await this.#write(target("/batch", query), options, JSON.stringify({ items }));
   }
 
   /** @type {api.Client["incr"]} */
@@ -140,7 +141,7 @@ export class Client {
     const query = { key: checkedKey(key), ttl: duration(ttl), if: options.condition, consistency };
     try {
       const answer = await this.#write(target("/expire", query), options, undefined, [key]);
-      return String(answer.headers["x-kv-version"]);
+      return String(answer.headers.get("x-kv-version"));
     } catch (error) {
       if (hasCode(error, "not_found")) {
         return undefined;
@@ -192,7 +193,7 @@ export class Client {
           rowsLeft -= 1;
         }
       }
-      cursor = page.headers["x-kv-cursor"]?.toString();
+      cursor = page.headers.get("x-kv-cursor");
       if (cursor === undefined) {
         return;
       }
@@ -258,9 +259,13 @@ export class Client {
     return options.at === undefined ? this.#settings : { ...this.#settings, at: encoding.moment(options.at) };
   }
 
-  /** @param {string} target @param {api.WriteOptions} options @param {object} [body] @param {string[]} [lockedKeys] */
+  /**
+   * @param {string} target @param {api.WriteOptions} options @param {string} [body]
+   * @param {string[]} [lockedKeys] This is empty only for a put or a deletion without a condition.
+   */
   #write(target, { idempotencyKey, signal }, body, lockedKeys) {
-    return this.#request({ target, body: JSON.stringify(body), isWrite: true, lockedKeys, idempotencyKey, signal });
+    const isPlain = lockedKeys?.length === 0 && idempotencyKey === undefined;
+    return this.#request({ target, body, isWrite: true, isPlain, lockedKeys, idempotencyKey, signal });
   }
 
   /** @param {Request} request */

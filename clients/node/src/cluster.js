@@ -2,7 +2,7 @@
 
 import { randomInt } from "node:crypto";
 
-import { isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
+import { isForeign, isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
 import { Patience } from "./patience.js";
 import { Race } from "./race.js";
 import { Turns } from "./turns.js";
@@ -130,7 +130,7 @@ export class Cluster {
    * Sends a request until it succeeds, or until repeating it would be useless or unsafe.
    * @type {(request: Request, settings: Settings, rules?: RetryRules) => Promise<Answer>}
    */
-  async request(request, settings, rules = {}) {
+  request(request, settings, rules = {}) {
     this.rebalance();
     const { leaseHedgeMs, timeoutMs } = settings;
     if (leaseHedgeMs !== undefined) {
@@ -138,13 +138,9 @@ export class Cluster {
     }
     this.#hedges.add(1 / REQUESTS_PER_HEDGE);
     const startedAt = rules.continuesFrom ?? performance.now();
-    try {
-      return await this.#retry(request, settings, startedAt, rules);
-    } finally {
-      if (request.signal?.aborted) {
-        this.#patience.recordAbort(startedAt);
-      }
-    }
+    const answer = this.#retry(request, settings, startedAt, rules);
+    const { signal } = request;
+    return signal ? answer.finally(() => signal.aborted && this.#patience.recordAbort(startedAt)) : answer;
   }
 
   /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {RetryRules} rules */
@@ -195,28 +191,35 @@ export class Cluster {
   }
 
   /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {AbortSignal} closing */
-  async #attempt(request, { timeoutMs, retryForMs }, startedAt, closing) {
+  #attempt(request, settings, startedAt, closing) {
+    // Most requests have nothing to wait for.
+    if (!request.lockedKeys?.length && this.#queue.tryEnter()) {
+      return this.#send(request, settings.timeoutMs, closing, () => this.#queue.leave());
+    }
+    return this.#attemptAfterQueues(request, settings, startedAt, closing);
+  }
+
+  /** @param {Request} request @param {Settings} settings @param {number} startedAt @param {AbortSignal} closing */
+  async #attemptAfterQueues(request, { timeoutMs, retryForMs }, startedAt, closing) {
     const deadline = startedAt + Math.max(retryForMs, timeoutMs);
     while (true) {
       const queuedAt = performance.now();
-      let delayMs = 0;
-      const answer = await this.#inTurn(request, deadline, async (endTurn) => {
-        delayMs = request.signal ? this.#patience.delayMs(startedAt, queuedAt) : 0;
-        return delayMs > 0 ? undefined : this.#send(request, timeoutMs, closing, endTurn);
-      });
-      if (answer) {
-        return answer;
+      const endTurn = await this.#awaitTurn(request, deadline);
+      const delayMs = request.signal ? this.#patience.delayMs(startedAt, queuedAt) : 0;
+      if (delayMs === 0) {
+        return this.#send(request, timeoutMs, closing, endTurn);
       }
+      endTurn();
       await sleep(Math.min(delayMs, Math.max(0, deadline - performance.now())), request.signal);
       request.signal?.throwIfAborted();
     }
   }
 
   /**
-   * Calls `run` in the request's turn, and passes it a function that ends the turn early.
-   * @template T @param {Request} request @param {number} deadline @param {(endTurn: () => void) => Promise<T>} run
+   * Waits for the request's turn, and returns the function that ends it.
+   * @param {Request} request @param {number} deadline
    */
-  async #inTurn({ target, lockedKeys = [], signal }, deadline, run) {
+  async #awaitTurn({ target, lockedKeys = [], signal }, deadline) {
     const keyQueues = target.startsWith("/txn") ? this.#transactionQueues : this.#writeQueues;
     // The keys come first, so that a request takes no connection while it waits for a key.
     const leaveKeys = await keyQueues.enter(lockedKeys, deadline, signal);
@@ -226,30 +229,22 @@ export class Cluster {
       leaveKeys();
       throw error;
     }
-    let hasLeft = false;
-    const endTurn = () => {
-      if (!hasLeft) {
-        hasLeft = true;
-        this.#stuck += 1;
-        this.#queue.leave();
-        leaveKeys();
-      }
+    return () => {
+      this.#queue.leave();
+      leaveKeys();
     };
-    try {
-      return await run(endTurn);
-    } finally {
-      endTurn();
-      this.#stuck -= 1;
-    }
   }
 
   /** @param {Request} request @param {number} timeoutMs @param {AbortSignal} closing @param {() => void} endTurn */
   async #send(request, timeoutMs, closing, endTurn) {
+    let isStuck = false;
     /** @param {Node} node */
     const onOverdue = (node) => {
       this.probeSilentNodes(closing);
-      if (node.isQuiet && this.#nodes.length > 1) {
+      if (!isStuck && node.isQuiet && this.#nodes.length > 1) {
         // The calls that wait behind this one can go to another node.
+        isStuck = true;
+        this.#stuck += 1;
         endTurn();
       }
     };
@@ -263,7 +258,12 @@ export class Cluster {
       }
       throw error;
     } finally {
-      this.#limitIdleConnections(this.bestNode());
+      if (isStuck) {
+        this.#stuck -= 1;
+      } else {
+        endTurn();
+      }
+      this.#limitIdleConnections();
     }
   }
 
@@ -281,9 +281,10 @@ export class Cluster {
           return winner;
         }
         if (race.exchanges.size === 0) {
-          throw race.failure;
-        }
-        if (![...race.exchanges].some((exchange) => exchange.isReceiving)) {
+          if (!isForeign(race.failure) || !this.#hedge(race)) {
+            throw race.failure;
+          }
+        } else if (![...race.exchanges].some((exchange) => exchange.isReceiving)) {
           onOverdue?.(first.node);
           this.#hedge(race);
         }
@@ -294,14 +295,16 @@ export class Cluster {
   }
 
   /**
-   * Asks one more node, if the budget allows it.
+   * Asks one more node, if the budget allows it, and says whether it has.
    * @param {Race} race
    */
   #hedge(race) {
     const next = this.#rankedNodes().find((node) => !race.asked.includes(node));
-    if (next && (race.keepsLease || this.#hedges.take())) {
-      race.add(next);
+    if (next === undefined || !(race.keepsLease || this.#hedges.take())) {
+      return false;
     }
+    race.add(next);
+    return true;
   }
 
   /**
@@ -396,10 +399,11 @@ export class Cluster {
     }
   }
 
-  /** @param {Node} current The node whose connections are closed last. */
-  #limitIdleConnections(current) {
+  /** The connections of the best node are closed last. */
+  #limitIdleConnections() {
     const excess = this.#nodes.reduce((sum, node) => sum + node.pool.idle.length, 0) - IDLE_CONNECTIONS_MAX;
     if (excess > 0) {
+      const current = this.bestNode();
       const others = this.#nodes.filter((node) => node !== current).flatMap((node) => node.pool.idle);
       others.slice(0, excess).forEach((connection) => connection.close());
     }

@@ -3,11 +3,11 @@
 import { HTTPParser } from "http-parser-js";
 
 /** @import { Socket } from "node:net" */
-/** @typedef {Record<string, string | undefined>} Headers The names are in lower case. */
 /**
  * @typedef {object} Receiver It gets no further call after `onEnd` or `onError`.
  * @property {(status: number, headers: Headers) => void} onHead
  * @property {(chunk: Buffer) => void} onBody
+ * @property {() => void} onPart More has arrived, but not the end.
  * @property {() => void} onEnd
  * @property {(cause: unknown) => void} onError
  */
@@ -19,6 +19,26 @@ const KEEP_ALIVE_MARGIN_MS = 1000;
 
 /** A node has answered an earlier request with `Connection: close`, and so carries out none behind it. */
 export class Ignored extends Error {}
+
+/** The headers of a response. Most are never asked for, so they are searched instead of indexed. */
+export class Headers {
+  #fields;
+
+  /** @param {string[]} fields Names and values in turn. */
+  constructor(fields) {
+    this.#fields = fields;
+  }
+
+  /** @param {string} name In lower case. */
+  get(name) {
+    for (let index = 0; index < this.#fields.length; index += 2) {
+      if (this.#fields[index].length === name.length && this.#fields[index].toLowerCase() === name) {
+        return this.#fields[index + 1];
+      }
+    }
+    return undefined;
+  }
+}
 
 export class Connection {
   /** Whether it has brought a whole response. */
@@ -126,7 +146,9 @@ export class Connection {
     const result = this.#parser.execute(chunk);
     if (typeof result !== "number") {
       this.reset(result);
-    } else if (this.#receivers.length === 0 && this.isOpen) {
+    } else if (this.#receivers.length > 0) {
+      this.#receivers[0].onPart();
+    } else if (this.isOpen) {
       this.#parser.initialize(HTTPParser.RESPONSE);
       this.#pool.onIdle(this);
     }
@@ -142,13 +164,9 @@ export class Connection {
     if (this.#isInterim) {
       return;
     }
-    /** @type {Headers} */
-    const headers = {};
-    for (let index = 0; index < fields.length; index += 2) {
-      headers[fields[index].toLowerCase()] = fields[index + 1];
-    }
-    this.isDirect ||= headers.server === "kvstore" && fields.includes("X-KV-Version");
-    const idleMs = idleMsAfter(headers["keep-alive"]);
+    const headers = new Headers(fields);
+    this.isDirect ||= headers.get("server") === "kvstore" && fields.includes("X-KV-Version");
+    const idleMs = idleMsAfter(headers.get("keep-alive"));
     this.#keepsAlive = shouldKeepAlive && idleMs > 0;
     if (this.#keepsAlive && idleMs !== this.#socket.timeout) {
       this.#socket.setTimeout(idleMs);

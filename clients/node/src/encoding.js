@@ -42,7 +42,7 @@ export function rowOf({ key, version, value, base64 = "", ends }, now) {
 /** @type {(answer: Answer) => Row[]} */
 export function rowsOf({ headers, body }) {
   // Expiries are times on the node's clock, which the header Date gives to the second.
-  const date = Date.parse(headers.date ?? "") || Date.now();
+  const date = Date.parse(headers.get("date") ?? "") || Date.now();
   const now = Math.min(Math.max(Date.now(), date), date + 1000);
   const lines = body.toString().split("\n");
   return lines
@@ -104,7 +104,7 @@ export function checkedKey(key) {
 
 /** @type {(value: api.Value) => string} */
 export function base64(value) {
-  if (types.isUint8Array(value) || (typeof value === "string" && value.isWellFormed())) {
+  if ((typeof value === "string" && value.isWellFormed()) || types.isUint8Array(value)) {
     return Buffer.from(value).toString("base64");
   }
   throw new TypeError("a value must be a Uint8Array or a well-formed string");
@@ -172,11 +172,19 @@ export function transactionItem(item) {
 
 /** @type {(path: string, query: Record<string, string | number | undefined>) => string} */
 export function target(path, query) {
-  const parameters = new URLSearchParams();
-  for (const [name, value] of Object.entries(query)) {
+  let text = path;
+  let separator = "?";
+  for (const name in query) {
+    const value = query[name];
     if (value !== undefined) {
-      parameters.append(name, String(value));
+      text += `${separator}${name}=${encoded(String(value))}`;
+      separator = "&";
     }
   }
-  return `${path}?${parameters}`;
+  return text;
+}
+
+/** @type {(text: string) => string} */
+export function encoded(text) {
+  return /^[\w.-]*$/.test(text) ? text : encodeURIComponent(text).replaceAll("%20", "+");
 }

@@ -61,16 +61,16 @@ export function errorOf({ status, headers, body }, isWrite) {
   const code = typeof fields.error === "string" ? fields.error : undefined;
   const details = { code, status, items: Array.isArray(fields.items) ? fields.items.map(withRow) : undefined };
   if (status === 412) {
-    return Object.assign(new ConditionFailed(message, details), { ttlSeconds: seconds(headers["x-kv-ttl"]) });
+    return Object.assign(new ConditionFailed(message, details), { ttlSeconds: seconds(headers.get("x-kv-ttl")) });
   }
   // A gateway's JSON may have the field "error" too, so only the outcome proves that a node has refused the write.
-  const isPlainRefusal = status === 503 && Object.keys(fields).length === 0 && headers.server === "kvstore";
+  const isPlainRefusal = status === 503 && Object.keys(fields).length === 0 && headers.get("server") === "kvstore";
   const isRefusal = isPlainRefusal || (fields.outcome === "not_applied" && fields.failed_items === undefined);
   if (isWrite && (fields.outcome === "unknown" || (status >= 500 && !isRefusal))) {
     return new UnknownOutcome(message, details);
   }
   if ([429, 502, 503, 504].includes(status)) {
-    const retryAfterMs = 1000 * (seconds(headers["retry-after"]) ?? 0);
+    const retryAfterMs = 1000 * (seconds(headers.get("retry-after")) ?? 0);
     return Object.assign(new Unavailable(message, details), { retryAfterMs });
   }
   return new KvError(message, details);
@@ -94,6 +94,14 @@ export function isKeyUnavailable(error) {
 export function isVerdict(error) {
   const isCoded = error instanceof KvError && /^[a-z_]+$/.test(error.code);
   return isCoded && (error.code === "not_found" || VERDICT_STATUSES.includes(error.status ?? 0));
+}
+
+/**
+ * Says whether an error would be final, but lacks a node's code. It may then come from a proxy with a wrong route.
+ * @type {(error: unknown) => boolean}
+ */
+export function isForeign(error) {
+  return error instanceof KvError && error.name === "KvError" && error.code === "";
 }
 
 /** @type {(header: unknown) => number | undefined} */

@@ -2,12 +2,12 @@
 
 import { StringDecoder } from "node:string_decoder";
 
-import { Ignored } from "./connection.js";
-import { errorOf, Unavailable, UnknownOutcome } from "./errors.js";
+import { Headers, Ignored } from "./connection.js";
+import { errorOf, isForeign, Unavailable, UnknownOutcome } from "./errors.js";
 import { headerLine } from "./headers.js";
 import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
 
-/** @import { Connection, Headers, Receiver } from "./connection.js" */
+/** @import { Connection, Receiver } from "./connection.js" */
 /** @import { Node } from "./node.js" */
 /** @import { Repeats } from "./repeats.js" */
 /**
@@ -15,6 +15,7 @@ import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
  * @property {string} target
  * @property {string} [body]
  * @property {boolean} [isWrite]
+ * @property {boolean} [isPlain] It writes one key without a condition, so a node answers it without waiting for others.
  * @property {boolean} [isWatch] The caller reads the response line by line. Such a request is never overdue.
  * @property {string[]} [lockedKeys] The keys for which it waits behind other transactions and conditional writes.
  * @property {string} [idempotencyKey]
@@ -26,6 +27,7 @@ import { onAbort, OVERDUE_MS, startTimeout, Timeout } from "./waiting.js";
 
 // A longer request gets a connection of its own, so that it delays no other.
 const PIPELINED_LENGTH_MAX = 16 * 1024;
+const NO_HEADERS = new Headers([]);
 // The cause with which a wait ends after `giveUp`.
 const GIVEN_UP = new Unavailable("the request was given up");
 
@@ -43,8 +45,7 @@ export class Exchange {
   isOver = false;
   /** This is 0 until the head of the response has arrived. */
   #status = 0;
-  /** @type {Headers} */
-  #headers = {};
+  #headers = NO_HEADERS;
   /** @type {Buffer[]} */
   #chunks = [];
   /**
@@ -65,20 +66,13 @@ export class Exchange {
     this.#request = request;
     this.#timeoutMs = timeoutMs;
     this.#text = textOf(request, node);
+    this.isPipelinable = request.isPlain && this.#text.length <= PIPELINED_LENGTH_MAX;
     if (!request.isWatch) {
       node.pending.add(this);
     }
     node.pool.send(this);
     /** The successful answer. That of a watch has no body, because `lines` reads it. */
     this.answer = this.#receive();
-  }
-
-  /** Whether it is a small plain put or deletion. A node answers these without waiting for other writes. */
-  get isPipelinable() {
-    const { target, lockedKeys, idempotencyKey } = this.#request;
-    const isPlain = lockedKeys?.length === 0 && idempotencyKey === undefined;
-    const isOfOneKey = target.startsWith("/put") || target.startsWith("/delete");
-    return isPlain && isOfOneKey && this.#text.length <= PIPELINED_LENGTH_MAX;
   }
 
   /**
@@ -102,27 +96,27 @@ export class Exchange {
   onHead(status, headers) {
     this.#status = status;
     this.#headers = headers;
-    this.#noteProgress();
-    if (this.#isStream) {
-      this.#wake();
-    }
   }
 
   /** @type {Receiver["onBody"]} */
   onBody(chunk) {
     this.#chunks.push(chunk);
-    this.#noteProgress();
+  }
+
+  onPart() {
     if (this.#isStream) {
       this.connection?.pause();
       this.#wake();
+    } else if (this.#status !== 0) {
+      this.#waitingSince = performance.now();
+      if (this.node.pending.delete(this)) {
+        this.node.pending.add(this);
+      }
     }
   }
 
   onEnd() {
     this.isOver = true;
-    if (this.#isStream) {
-      this.connection?.resume();
-    }
     this.#wake();
   }
 
@@ -149,13 +143,6 @@ export class Exchange {
     return this.#status !== 0 && !this.isOverdue;
   }
 
-  #noteProgress() {
-    this.#waitingSince = performance.now();
-    if (this.node.pending.delete(this)) {
-      this.node.pending.add(this);
-    }
-  }
-
   /** @returns {Promise<Answer>} */
   async #receive() {
     await this.#wait();
@@ -175,13 +162,12 @@ export class Exchange {
    */
   #judge(answer) {
     this.node.pending.delete(this);
-    this.node.markAnswered(answer.headers.date);
+    this.node.markAnswered(answer.headers.get("date"));
     if (answer.status === 200) {
       return undefined;
     }
     const error = errorOf(answer, this.#request.isWrite ?? false);
-    // An error without a code is not a node's own, so another node may serve the next call.
-    if (error instanceof Unavailable || error instanceof UnknownOutcome || error.code === "") {
+    if (error instanceof Unavailable || error instanceof UnknownOutcome || isForeign(error)) {
       this.node.markFailed();
     }
     return error;

@@ -6,10 +6,11 @@ import { isRecord } from "./encoding.js";
 
 /** @import { ClientOptions } from "./api.js" */
 
-// With one of these, a caller would break the framing of requests, or the rules for repeating writes.
+// With one of these, a caller would break the framing of requests, their token, or the rules for repeating writes.
 const RESERVED = new Set([
   "accept",
   "accept-encoding",
+  "authorization",
   "connection",
   "content-length",
   "expect",

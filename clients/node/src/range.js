@@ -1,6 +1,6 @@
 // The keys of a scan, and the parameters that ask for a page of them.
 
-import { checkedKey } from "./encoding.js";
+import { checkedKey, encoded } from "./encoding.js";
 
 /** @import { ScanOptions } from "./api.js" */
 
@@ -81,7 +81,7 @@ function compare(a, b) {
 
 /** @type {(text: string) => number} */
 function encodedLength(text) {
-  return new URLSearchParams({ "": text }).toString().length - "=".length;
+  return encoded(text).length;
 }
 
 /**

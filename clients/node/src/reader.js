@@ -70,7 +70,7 @@ export class Reader {
     const request = { target: target("/get", { key, consistency: settings.consistency, at: settings.at }), signal };
     try {
       const { headers, body } = await this.#cluster.request(request, settings, rules);
-      resolve(new Row(key, body, String(headers["x-kv-version"]), seconds(headers["x-kv-ttl"])));
+      resolve(new Row(key, body, String(headers.get("x-kv-version")), seconds(headers.get("x-kv-ttl"))));
     } catch (error) {
       if (hasCode(error, "not_found")) {
         resolve(undefined);

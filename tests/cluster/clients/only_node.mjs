@@ -354,6 +354,16 @@ test("a failure does not win a hedge, but a node's verdict does", async (t) => {
   }
 });
 
+test("a read that a proxy refuses goes on to the other nodes", async (t) => {
+  let refusals = 2;
+  const answer = (response) => (refusals-- > 0 ? response.writeHead(404).end("<html>") : response.end("served"));
+  const servers = await Promise.all(times(3, () => stub(t, answer)));
+  const client = new Client(servers.map((server) => server.name), { retryForMs: 0 });
+  assert.equal((await client.get("a")).text(), "served");
+  refusals = 3;
+  await assert.rejects(client.get("a"), { name: "KvError", status: 404 });
+});
+
 /** Resolves to a port that drops the packets of new connections, because its queue is full. */
 async function unreachablePort(t) {
   const program = `
