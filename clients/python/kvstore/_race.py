@@ -3,7 +3,7 @@
 import time
 from typing import Self
 
-from ._errors import NO_RECEIPT_CODES, SETTLING_CODES, Error, Unavailable, UnknownOutcome
+from ._errors import SETTLING_CODES, Error, Unavailable, UnknownOutcome
 from ._exchange import Exchange
 from ._hooks import Hooks
 from ._node import OVERDUE_SECONDS, Node
@@ -73,7 +73,7 @@ class Race:
 
     def _note_failure(self, node: Node, error: Error) -> None:
         """Raises an error that every node would give. After any other, the remaining exchanges may still succeed."""
-        if error.code in SETTLING_CODES or error.code in NO_RECEIPT_CODES:
+        if error.code in SETTLING_CODES:
             raise error
         if isinstance(error, UnknownOutcome) and self._request.repeats:
             error = self._request.repeats.as_retry(error)

@@ -992,11 +992,11 @@ def a_write_at_a_frozen_node_is_answered_by_another(Client, key):
             write(Client(names(servers), timeout=FOR_EVER, retry_for=0), "freeze")
             keys = [sent for server in servers for sent in server.keys]
             assert frozen_one(servers).keys and len(keys) > 1 and len(set(keys)) == 1 and all(keys[0])
-    # The attempt at the frozen node may still be applied.
+    # The attempt at the frozen node is awaited until its timeout, and may still be applied.
     with stubs(3, NO_RECEIPTS[0]) as servers, raises(UnknownOutcome):
         for server in servers:
             server.usual_answer = lambda target: NO_ITEMS if target.startswith("/ready") else NO_RECEIPTS[0]
-        Client(names(servers), timeout=FOR_EVER, retry_for=0).incr("freeze")
+        Client(names(servers), timeout=5, retry_for=0).incr("freeze")
     assert all(until for server in servers for _, until in server.keys)
 
 
