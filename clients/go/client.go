@@ -136,7 +136,7 @@ func (c *Client) MGet(ctx context.Context, keys ...string) (map[string]Row, erro
 		return found, nil
 	}
 	r := c.newRequest("/mget")
-	r.body = map[string]any{"keys": keys}
+	r.body = toJSON(map[string]any{"keys": keys})
 	rows, _, err := c.readRows(ctx, r)
 	if err != nil {
 		return nil, err
@@ -155,7 +155,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...O
 		return "", err
 	}
 	r.query.Del("key")
-	r.body = PutItem(key, value).fields()
+	r.body = putBody(key, value)
 	return c.writeVersion(ctx, r)
 }
 

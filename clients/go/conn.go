@@ -3,11 +3,18 @@ package kvstore
 import (
 	"bufio"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"os"
+	"sync"
 	"time"
 )
+
+// A large body is sent in pieces of this size. Each costs a system call.
+const writeBufferBytes = 64 << 10
+
+var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, writeBufferBytes) }}
 
 // A read with a deadline that has passed would not look at the socket.
 const peekTimeout = 100 * time.Microsecond
@@ -36,10 +43,21 @@ func (c *conn) Read(buffer []byte) (int, error) {
 	return length, err
 }
 
+func (c *conn) write(request *http.Request) error {
+	writer := writers.Get().(*bufio.Writer)
+	defer writers.Put(writer)
+	// The wrapper hides the socket's ReadFrom, which would allocate a buffer of its own.
+	writer.Reset(struct{ io.Writer }{c.stream})
+	if err := request.Write(writer); err != nil {
+		return err
+	}
+	return writer.Flush()
+}
+
 // send writes a request, and reads the head of its final response.
 func (c *conn) send(request *http.Request, timeout time.Duration) (*http.Response, error) {
 	c.tcp.SetDeadline(time.Now().Add(timeout))
-	writeErr := request.Write(c.stream)
+	writeErr := c.write(request)
 	// A node may refuse a request, and close the connection, before it has read the body.
 	response, err := http.ReadResponse(c.reader, request)
 	// A proxy may send interim responses first, such as 103 Early Hints.

@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"io"
@@ -12,13 +13,16 @@ import (
 	"time"
 )
 
+// Room for an answer is allocated at once up to this length. A longer one gets it as its bytes arrive.
+const trustedLengthMax = 16 << 20
+
 // A request can be sent to any node.
 type request struct {
 	path   string
 	query  url.Values
 	header http.Header
-	// body is sent as JSON, unless it is nil.
-	body    map[string]any
+	// body is JSON, or nil.
+	body    []byte
 	isWrite bool
 	// isWatch is true if a successful response is a stream, which the caller reads.
 	isWatch bool
@@ -39,11 +43,22 @@ func (r *request) toHTTP(host string, header http.Header) *http.Request {
 		out.Method = http.MethodPost
 	}
 	if r.body != nil {
-		// The body has only strings, numbers and booleans, which can always be encoded.
-		body, _ := json.Marshal(r.body)
-		out.Body, out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+		out.Body, out.ContentLength = io.NopCloser(bytes.NewReader(r.body)), int64(len(r.body))
 	}
 	return out
+}
+
+// toJSON encodes a value that has only strings, numbers and booleans, which cannot fail.
+func toJSON(value any) []byte {
+	text, _ := json.Marshal(value)
+	return text
+}
+
+// putBody encodes the value in place. Package json would copy it several times, and search it for bytes to escape.
+func putBody(key string, value []byte) []byte {
+	head, tail := `{"key":`+string(toJSON(key))+`,"base64":"`, `"}`
+	body := make([]byte, 0, len(head)+base64.StdEncoding.EncodedLen(len(value))+len(tail))
+	return append(base64.StdEncoding.AppendEncode(append(body, head...), value), tail...)
 }
 
 // An answer is a response that has been read to its end, or the stream of a watch.
@@ -62,8 +77,15 @@ type stream struct {
 }
 
 func readAnswer(from *node, response *http.Response) (*answer, error) {
-	body, err := io.ReadAll(response.Body)
-	return &answer{node: from, status: response.StatusCode, header: response.Header, body: body}, err
+	a := &answer{node: from, status: response.StatusCode, header: response.Header}
+	var err error
+	if length := response.ContentLength; length >= 0 && length <= trustedLengthMax {
+		a.body = make([]byte, length)
+		_, err = io.ReadFull(response.Body, a.body)
+	} else {
+		a.body, err = io.ReadAll(response.Body)
+	}
+	return a, err
 }
 
 // seconds returns the duration in a header, or 0 if it has none.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"maps"
 	"slices"
 )
 
@@ -37,14 +36,6 @@ func IncrItem(key string, by int64, options ...Option) Item {
 	return Item{key, "by", by, options}
 }
 
-func (i Item) fields() map[string]any {
-	fields := map[string]any{"key": i.key}
-	if i.action != "" {
-		fields[i.action] = i.operand
-	}
-	return fields
-}
-
 // The options that the items of each action take. A batch takes no other actions.
 var (
 	transactionOptions = map[string][]string{
@@ -56,7 +47,7 @@ var (
 	batchOptions = map[string][]string{"delete": {}, "base64": {"TTL", "ExpiresAt"}}
 )
 
-func encodeItems(items []Item, optionsByAction map[string][]string) (map[string]any, error) {
+func encodeItems(items []Item, optionsByAction map[string][]string) ([]byte, error) {
 	encoded := make([]map[string]any, len(items))
 	for index, item := range items {
 		allowed, ok := optionsByAction[item.action]
@@ -70,10 +61,13 @@ func encodeItems(items []Item, optionsByAction map[string][]string) (map[string]
 		if err != nil {
 			return nil, err
 		}
-		maps.Copy(fields, item.fields())
+		fields["key"] = item.key
+		if item.action != "" {
+			fields[item.action] = item.operand
+		}
 		encoded[index] = fields
 	}
-	return map[string]any{"items": encoded}, nil
+	return toJSON(map[string]any{"items": encoded}), nil
 }
 
 // A Result is the state of an item's key. Only a read and an increment can have a value.

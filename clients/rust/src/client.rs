@@ -91,14 +91,14 @@ impl Client {
         if keys.is_empty() {
             return Ok(HashMap::new());
         }
-        let request = self.read("/mget").with("format", "ndjson").with_body(json!({ "keys": keys }));
+        let request = self.read("/mget").with("format", "ndjson").with_body(json!({ "keys": keys }).to_string());
         let rows = rows_of(&self.send(&request).await?)?;
         Ok(rows.into_iter().map(|row| (row.key.clone(), row)).collect())
     }
 
     /// Writes a value, and returns its version.
     pub fn put(&self, key: impl AsRef<str>, value: impl AsRef<[u8]>) -> Put {
-        Put::new(self, Item::put(key, value))
+        Put::new(self, key.as_ref(), Ok(value))
     }
 
     /// Writes a value as JSON, and returns its version. [`Row::json`] reads it.
@@ -117,7 +117,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn put_json(&self, key: impl AsRef<str>, value: &(impl Serialize + ?Sized)) -> Put {
-        Put::new(self, Item::put_json(key, value))
+        Put::new(self, key.as_ref(), transaction::to_json(key.as_ref(), value))
     }
 
     /// Deletes a key, whether or not it has a value.

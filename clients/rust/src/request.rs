@@ -70,8 +70,8 @@ impl Request {
         self.is_write && (!self.locked_keys.is_empty() || self.path == "/incr" || self.idempotency_key.is_some())
     }
 
-    pub(crate) fn with_body(mut self, body: serde_json::Value) -> Request {
-        self.body = body.to_string().into();
+    pub(crate) fn with_body(mut self, json: impl Into<Bytes>) -> Request {
+        self.body = json.into();
         self
     }
 

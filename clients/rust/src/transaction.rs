@@ -13,7 +13,7 @@ use crate::{Condition, Error, Row, Ttl};
 #[must_use]
 pub struct Item {
     /// An object, or the reason why the value could not be serialized.
-    pub(crate) json: Result<Value, Error>,
+    json: Result<Value, Error>,
 }
 
 impl Item {
@@ -29,11 +29,9 @@ impl Item {
 
     /// Writes a value as JSON. If it cannot be serialized, the call fails with [`Error::InvalidArgument`].
     pub fn put_json(key: impl AsRef<str>, value: &(impl Serialize + ?Sized)) -> Item {
-        match serde_json::to_vec(value) {
+        match to_json(key.as_ref(), value) {
             Ok(bytes) => Item::put(key, bytes),
-            Err(error) => {
-                Item { json: Err(Error::invalid_argument(format!("the value of {:?}: {error}", key.as_ref()))) }
-            }
+            Err(error) => Item { json: Err(error) },
         }
     }
 
@@ -124,9 +122,14 @@ struct Results {
     items: Vec<RowFields>,
 }
 
-pub(crate) fn encode(items: impl IntoIterator<Item = Item>) -> Result<Value, Error> {
+/// Serializes the value of a key.
+pub(crate) fn to_json(key: &str, value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(value).map_err(|error| Error::invalid_argument(format!("the value of {key:?}: {error}")))
+}
+
+pub(crate) fn encode(items: impl IntoIterator<Item = Item>) -> Result<String, Error> {
     let items: Value = items.into_iter().map(|item| item.json).collect::<Result<_, _>>()?;
-    Ok(Value::from_iter([("items", items)]))
+    Ok(Value::from_iter([("items", items)]).to_string())
 }
 
 /// Decodes the `items` of an answer, which may be that of an error.

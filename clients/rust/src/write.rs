@@ -4,7 +4,9 @@
 
 use std::time::SystemTime;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::BoxFuture;
+use serde_json::json;
 
 use crate::options::encode_time;
 use crate::request::Request;
@@ -16,13 +18,16 @@ use crate::{Client, Condition, Error, Item, Ttl, transaction};
 pub struct Put {
     client: Client,
     request: Request,
-    item: Item,
+    key: String,
+    /// The body, or the reason why the value could not be serialized.
+    body: Result<Vec<u8>, Error>,
 }
 
 impl Put {
-    pub(crate) fn new(client: &Client, item: Item) -> Self {
+    pub(crate) fn new(client: &Client, key: &str, value: Result<impl AsRef<[u8]>, Error>) -> Self {
         let request = client.write("/put");
-        Self { client: client.clone(), request, item }
+        let body = value.map(|value| put_body(key, value.as_ref()));
+        Self { client: client.clone(), request, key: key.to_owned(), body }
     }
 
     /// Applies the write only if the condition is true.
@@ -52,13 +57,24 @@ impl IntoFuture for Put {
         Box::pin(async move {
             let mut request = self.request;
             if request.is_conditional() {
-                request.locked_keys.extend(self.item.written_key());
+                request.locked_keys.insert(self.key);
             }
-            let request = request.with_body(self.item.json?);
+            let request = request.with_body(self.body?);
             let answer = self.client.send(&request).await?;
             answer.version().map_err(Error::unknown_outcome)
         })
     }
+}
+
+/// Encodes the value in place. `serde_json` would copy it several times, and search it for bytes to escape.
+pub(crate) fn put_body(key: &str, value: &[u8]) -> Vec<u8> {
+    let mut body = format!(r#"{{"key":{},"base64":""#, json!(key)).into_bytes();
+    let (start, tail) = (body.len(), br#""}"#);
+    let length = value.len().div_ceil(3) * 4;
+    body.resize(start + length + tail.len(), 0);
+    BASE64_STANDARD.encode_slice(value, &mut body[start..]).expect("the body has room for the value");
+    body[start + length..].copy_from_slice(tail);
+    body
 }
 
 /// A call of [`Client::delete`], which is sent when it is awaited.

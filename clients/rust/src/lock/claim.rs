@@ -19,7 +19,8 @@ use crate::node::{Node, lock};
 use crate::request::{Answer, Request};
 use crate::retry::{FIRST_BACKOFF, LONGEST_BACKOFF};
 use crate::row::row_of;
-use crate::{Client, Condition, Error, Item, Ttl};
+use crate::write::put_body;
+use crate::{Client, Condition, Error, Ttl};
 
 pub(super) struct Claim {
     pub(super) client: Client,
@@ -46,7 +47,7 @@ impl Claim {
     }
 
     async fn renew_at(&self, node: Arc<Node>) -> Result<Moment, Error> {
-        let body = Item::put(&self.key, &self.value).json?;
+        let body = put_body(&self.key, self.value.as_bytes());
         let request = self.client.write("/put").with("ttl", Ttl::For(self.schedule.ttl).encode()).with_body(body);
         let request = request.with("if", self.condition(&node).await?.encode());
         let sent_at = Moment::now();
