@@ -47,6 +47,9 @@ class _Subscription:
 
 
 class AsyncioRuntime:
+    # Each call needs a connection, and one `gather` can begin thousands.
+    calls_max = 64
+
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 

@@ -2,12 +2,14 @@
 
 import copy
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import ClassVar, Self
 
 from ._cluster import Cluster
 from ._hooks import Attempt, Headers, Hooks, Token
 from ._nodes import Nodes
+from ._request import Request
+from ._response import Response
 from ._runtime import Runtime
 from ._yields import Yields
 
@@ -45,6 +47,7 @@ class BaseClient:
         self._timeout = timeout
         self._retry_for = retry_for
         self._receipts = receipts
+        self._skips_queues = False
 
     def with_options(
         self,
@@ -67,6 +70,9 @@ class BaseClient:
     def set_nodes(self, nodes: Sequence[str]) -> None:
         """Replaces the nodes. A call uses the new ones from its next attempt, and a watch when it reconnects."""
         self._cluster.nodes.replace(nodes)
+
+    def _send(self, request: Request) -> Awaitable[Response]:
+        return self._cluster.send(request, self._timeout, self._retry_for, self._skips_queues)
 
     def _at_least_quorum(self) -> str:
         return "all" if self._consistency == "all" else "quorum"

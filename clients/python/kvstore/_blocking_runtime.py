@@ -35,6 +35,9 @@ class BlockingFlag:
 
 
 class BlockingRuntime:
+    # The application bounds its threads.
+    calls_max = 0
+
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251
 

@@ -41,7 +41,7 @@ async def get(self: BaseClient, key: Key, *, at: Moment | None = None) -> Row | 
     if at is not None:
         target += f"&at={quoted(str(as_moment(at)))}"
     try:
-        response = await self._cluster.send(Request(target), self._timeout, self._retry_for)
+        response = await self._send(Request(target))
     except Error as error:
         if error.code == "not_found":
             return None
@@ -58,7 +58,7 @@ async def mget(self: BaseClient, keys: Iterable[AnyKey], *, at: Moment | None = 
         return {}
     target = as_target("/mget", {"format": "ndjson", "consistency": self._consistency, "at": as_moment(at)})
     request = Request(target, json.dumps({"keys": list(wanted)}).encode())
-    response = await self._cluster.send(request, self._timeout, self._retry_for)
+    response = await self._send(request)
     return {wanted[row.key]: row for row in parse_rows(response.body())}
 
 
@@ -164,7 +164,7 @@ async def _write(client: BaseClient, request: Request, is_increment: bool = Fals
     if request.is_write and client._receipts and (own_key is not None or request.locked_keys or is_increment):
         repeats = request.repeats = Repeats(own_key, client._retry_for + client._timeout)
         try:
-            return await client._cluster.send(request, client._timeout, client._retry_for)
+            return await client._send(request)
         except Error as error:
             # Only an answer that the receipt holds says anything about the other attempts.
             if repeats.is_in_doubt and error.code not in SETTLING_CODES:
@@ -173,4 +173,4 @@ async def _write(client: BaseClient, request: Request, is_increment: bool = Fals
                 raise
         # A member runs a release without receipts, so the write must not be repeated.
         request.repeats = None
-    return await client._cluster.send(request, client._timeout, client._retry_for)
+    return await client._send(request)

@@ -53,6 +53,7 @@ class Claim:
         self.client = client.with_options(consistency=client._at_least_quorum(), receipts=True)
         # A second attempt fits between `renew_after` and `lost_after`, even if the first meets silence.
         self._hasty = self.client.with_options(timeout=min(client._timeout, usable / 4), retry_for=0)
+        self._hasty._skips_queues = True
         self._may_be_deleted = False
 
     async def put(self, client: BaseClient) -> Instant:

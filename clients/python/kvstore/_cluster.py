@@ -4,7 +4,8 @@ import os
 import random
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Protocol
 
 from ._budget import Budget
@@ -66,18 +67,20 @@ class Cluster:
         for node in self.nodes.all:
             node.close_idle()
 
-    async def send(self, request: Request, timeout: float, retry_for: float) -> Response:
+    async def send(self, request: Request, timeout: float, retry_for: float, skips_queues: bool) -> Response:
         """Sends a request until it succeeds, or until repeating it would be useless or unsafe."""
         called_at = started_at = time.monotonic()
         times_closed = self.times_closed
         self._hedges.add(1 / CALLS_PER_HEDGE)
-        attempt = self._attempt_in_turn if request.locked_keys else self._attempt
+        attempt: Callable[[Request, float, float], Awaitable[Response]] = self._attempt
+        if (request.locked_keys or self.runtime.calls_max) and not skips_queues:
+            attempt = partial(self._attempt_in_turn, max(retry_for, timeout))
         try:
             if self.must_rebalance():
                 await self.rebalance(timeout)
                 started_at = time.monotonic()
             try:
-                return await attempt(request, timeout, retry_for, started_at)
+                return await attempt(request, timeout, started_at)
             except Unavailable as error:
                 failure = error
             backoff = FIRST_PAUSE_SECONDS
@@ -86,7 +89,7 @@ class Cluster:
                 # Each retry takes a token, and gives it back unless it finds the node unavailable.
                 if self._retries.take(RESERVED_RETRIES if failure.code in ("damaged", "unavailable") else 0):
                     try:
-                        response = await attempt(request, timeout, retry_for, started_at)
+                        response = await attempt(request, timeout, started_at)
                     except Unavailable as error:
                         failure = error
                     except Error:
@@ -118,35 +121,38 @@ class Cluster:
         # The random part keeps clients that have failed together from coming back together.
         return max(0, retry_at - time.monotonic()) + random.uniform(0, backoff)
 
-    async def _attempt_in_turn(self, request: Request, timeout: float, retry_for: float, started_at: float) -> Response:
-        deadline = started_at + max(retry_for, timeout)
+    async def _attempt_in_turn(self, seconds: float, request: Request, timeout: float, started_at: float) -> Response:
+        deadline = started_at + seconds
         while True:
             queued_at = time.monotonic()
-            turn = Turn(request, self)
+            turn = Turn(request, self, self.runtime)
             try:
-                await turn.wait(self.runtime, deadline)
+                await turn.wait(deadline)
                 delay = self._patience.delay(started_at, queued_at)
                 if delay == 0:
-                    return await self._attempt(request, timeout, retry_for, started_at, turn)
+                    return await self._attempt(request, timeout, started_at, turn)
             finally:
                 turn.end()
             await self.runtime.sleep(min(delay, max(0, deadline - time.monotonic())))
 
-    async def _attempt(
-        self, request: Request, timeout: float, _retry_for: float, started_at: float, turn: Turn | None = None
-    ) -> Response:
+    async def _attempt(self, request: Request, timeout: float, started_at: float, turn: Turn | None = None) -> Response:
         node = self.nodes.best()
         if node.is_failing or node.is_overdue():
             node = await self.probe_silent_nodes(timeout, started_at)
         if request.is_write:
             return (await self._write(node, request, timeout, turn)).response
-        return (await self.read(node, request, timeout)).response
+        return (await self.read(node, request, timeout, turn)).response
 
     def _race(self, request: Request, timeout: float) -> Race:
         return Race(request, timeout, self.nodes, self._hooks, self.runtime)
 
     async def read(
-        self, node: Node, request: Request, timeout: float, is_wanted: Callable[[], bool] = lambda: True
+        self,
+        node: Node,
+        request: Request,
+        timeout: float,
+        turn: Turn | None = None,
+        is_wanted: Callable[[], bool] = lambda: True,
     ) -> Exchange:
         """Sends a read to a node. While no answer comes, it asks the others too, as far as the budget allows."""
         with self._race(request, timeout) as race:
@@ -154,6 +160,9 @@ class Cluster:
             while not (winner := await race.wait()):
                 if not is_wanted():
                     raise race.failure()
+                if turn and len(self.nodes.all) > 1 and node.is_quiet():
+                    # The next calls can go to another node.
+                    turn.end()
                 # After the refusal of a proxy, there is no retry in which another node could answer.
                 if race.exchanges or not (race.failure().code or isinstance(race.failure(), Unavailable)):
                     self._hedge(race)

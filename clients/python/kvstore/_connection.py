@@ -201,9 +201,11 @@ class Connection:
     def interrupt(self) -> None:
         """Wakes the caller that reads from the connection."""
         if not self.is_inherited():
+            sock = self.sockets[0]
             # SSLSocket.shutdown would take the state of TLS away from that caller's thread.
+            tcp = super(ssl.SSLSocket, sock) if isinstance(sock, ssl.SSLSocket) else sock
             with suppress(OSError):
-                socket.socket.shutdown(self.sockets[0], socket.SHUT_RDWR)
+                tcp.shutdown(socket.SHUT_RDWR)
 
     def reset(self) -> None:
         """Closes the connection and discards unsent bytes, which the kernel would deliver when a partition ends."""

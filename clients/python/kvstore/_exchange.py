@@ -72,7 +72,7 @@ class Exchange:
     def _note_progress(self) -> None:
         self._waiting_since = time.monotonic()
         self._deadline = self._waiting_since + self._timeout
-        if not self._request.is_watch:
+        if self.node.pending.pop(self, None) is not None:
             self.node.pending[self] = self._waiting_since
 
     def _check_status(self) -> bool:

@@ -26,7 +26,7 @@ class Node:
         self._is_retired = False
         self._is_opening_spare = False
         self.idle: deque[Connection] = deque()
-        # Since when each exchange has waited for its response, except those of watches.
+        # Since when each exchange has waited for its response, except those of watches. The oldest comes first.
         self.pending: dict[object, float] = {}
         self.name = name = endpoint.url.netloc
         self.host_header = name if name.isascii() else f"{endpoint.host.encode('idna').decode()}:{endpoint.port}"
@@ -53,10 +53,11 @@ class Node:
         self._date = b""
 
     def is_overdue(self) -> bool:
-        if not self.pending:
-            return False
-        # Other threads change the exchanges, so this takes a copy.
-        return min(self.pending.copy().values(), default=math.inf) + OVERDUE_SECONDS <= time.monotonic()
+        while self.pending:
+            # Another thread may change the exchanges at this moment.
+            with suppress(RuntimeError, StopIteration):
+                return next(iter(self.pending.values())) + OVERDUE_SECONDS <= time.monotonic()
+        return False
 
     def is_quiet(self) -> bool:
         return time.monotonic() >= self.answered_at + OVERDUE_SECONDS

@@ -1,6 +1,7 @@
-"""Lets the transactions or the conditional writes of one key wait in the client, in the order of their arrival.
+"""Lets calls wait in the client, in the order of their arrival.
 
-They take turns in the cluster. Sent all at once, they would time out there with an unknown outcome.
+The transactions or the conditional writes of one key take turns in the cluster. Sent all at once, they would time out
+there with an unknown outcome.
 """
 
 import math
@@ -27,7 +28,7 @@ DEADLINES_OUTLASTED = 1.25
 DEADLINES_REMEMBERED = 2
 
 
-class _KeyQueue:
+class _Queue:
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._lock = threading.Lock()
@@ -58,30 +59,39 @@ class _KeyQueue:
 
 # The queues by process, cluster, key and limit. Each process has its own, because a fork copies locks and requests
 # without their threads. They are not a part of the client, which could then not be pickled for a pool of processes.
-_key_queues: WeakValueDictionary[tuple[int, int, str, int], _KeyQueue] = WeakValueDictionary()
+_queues: WeakValueDictionary[tuple[int, int, str | None, int], _Queue] = WeakValueDictionary()
 
 
 class Turn:
-    """The place of one attempt in the queues of its keys."""
+    """The place of one attempt in the queues of its keys, and in that of all calls."""
 
-    def __init__(self, request: Request, cluster: object) -> None:
-        limit = TRANSACTIONS_PER_KEY if request.target.startswith("/txn") else REQUESTS_PER_KEY
-        names = [(os.getpid(), id(cluster), key, limit) for key in sorted(set(request.locked_keys))]
-        self._queues = [_key_queues.setdefault(name, _KeyQueue(limit)) for name in names]
-        self._queues.sort(key=_KeyQueue.length, reverse=True)
+    def __init__(self, request: Request, cluster: object, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._of_keys: list[_Queue] = []
+        if request.locked_keys:
+            limit = TRANSACTIONS_PER_KEY if request.target.startswith("/txn") else REQUESTS_PER_KEY
+            self._of_keys = [_queue(cluster, key, limit) for key in sorted(set(request.locked_keys))]
+            self._of_keys.sort(key=_Queue.length, reverse=True)
+        self._of_all = [_queue(cluster, None, runtime.calls_max)] if runtime.calls_max else []
 
-    async def wait(self, runtime: Runtime, deadline: float) -> None:
-        """Waits only in the longest of the queues, and so holds up no other key meanwhile."""
-        may_send = self._queues[0].join(self, runtime)
-        if may_send and not await may_send.wait_for(deadline - time.monotonic()):
-            raise Unavailable("the request has waited too long behind others of this client")
-        for queue in self._queues[1:]:
+    async def wait(self, deadline: float) -> None:
+        """Of the keys' queues, it waits only in the longest, and so holds up no other key meanwhile."""
+        for queue in self._of_keys[:1] + self._of_all:
+            may_send = queue.join(self, self._runtime)
+            if may_send and not await may_send.wait_for(deadline - time.monotonic()):
+                raise Unavailable("the request has waited too long behind others of this client")
+        for queue in self._of_keys[1:]:
             queue.join(self, None)
 
     def end(self) -> None:
         """It may be called more than once."""
-        for queue in self._queues:
+        for queue in self._of_keys + self._of_all:
             queue.leave(self)
+
+
+def _queue(cluster: object, key: str | None, limit: int) -> _Queue:
+    name = (os.getpid(), id(cluster), key, limit)
+    return _queues.get(name) or _queues.setdefault(name, _Queue(limit))
 
 
 class Patience:

@@ -22,6 +22,9 @@ class Flag(Protocol):
 
 
 class Runtime(Protocol):
+    # A client has at most this many calls under way. 0 is no limit.
+    calls_max: int
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def wait(self, connections: Sequence[Connection], seconds: float) -> None:

@@ -59,7 +59,7 @@ class Scan:
             # The cursor carries the moment on.
             "at": self._at if is_first else None,
         }
-        response = await client._cluster.send(Request(as_target("/scan", query)), client._timeout, client._retry_for)
+        response = await client._send(Request(as_target("/scan", query)))
         page = parse_rows(response.body())
         rows = [row for row in page if self._keys.contains(row.key) and row.key != self._after][: self._limit]
         cursor = response.headers.get(b"x-kv-cursor")

@@ -86,7 +86,7 @@ class Watch:
         request = Request(as_target("/watch", {**self.query, "heartbeat": "1s"}), is_watch=True)
         self._failing_since = self._failing_since or time.monotonic()
         node = await cluster.probe_silent_nodes(HEARTBEAT_SILENCE_SECONDS, self._failing_since)
-        self._stream = _Stream(await cluster.read(node, request, HEARTBEAT_SILENCE_SECONDS, self._is_wanted))
+        self._stream = _Stream(await cluster.read(node, request, HEARTBEAT_SILENCE_SECONDS, is_wanted=self._is_wanted))
         self._failing_since = None
         return self._stream
 

@@ -14,6 +14,7 @@ from queue import SimpleQueue
 from unittest import mock
 
 from kvstore import AsyncClient, ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome
+from kvstore._asyncio_runtime import AsyncioRuntime
 from kvstore._queues import REQUESTS_PER_KEY
 from python_clients import AsyncioClient, PythonClient
 from servers import Relay, down, running, silent, stub, stubs
@@ -235,7 +236,22 @@ class Asyncio(BothClients, unittest.TestCase):
     Client = AsyncioClient
 
 
-class Cancellation(unittest.IsolatedAsyncioTestCase):
+class OnlyAsyncio(unittest.IsolatedAsyncioTestCase):
+    async def test_a_rush_of_calls_shares_a_few_connections(self):
+        with stubs(1, VALUE) as (server,):
+            async with AsyncClient([server.name], timeout=FOR_EVER) as kv:
+                await asyncio.gather(*[kv.get(number) for number in range(500)])
+            self.assertLessEqual(len(set(server.clients)), AsyncioRuntime.calls_max)
+
+    async def test_a_lease_does_not_wait_behind_a_rush(self):
+        with stubs(1, VALUE) as (server,):
+            async with AsyncClient([server.name], timeout=FOR_EVER) as kv, kv.lock("a", TTL):
+                rush = asyncio.gather(*[kv.get("held") for _ in range(2 * AsyncioRuntime.calls_max)])
+                server.requests.clear()
+                await asyncio.to_thread(wait_until, lambda: "/put" in server.calls)
+                server.release.set()
+                await rush
+
     async def test_a_cancelled_write_is_reset(self):
         with silent() as server:
             attempts = []
