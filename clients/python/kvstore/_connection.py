@@ -202,10 +202,12 @@ class Connection:
         """Wakes the caller that reads from the connection."""
         if not self.is_inherited():
             sock = self.sockets[0]
-            # SSLSocket.shutdown would take the state of TLS away from that caller's thread.
-            tcp = super(ssl.SSLSocket, sock) if isinstance(sock, ssl.SSLSocket) else sock
             with suppress(OSError):
-                tcp.shutdown(socket.SHUT_RDWR)
+                if isinstance(sock, ssl.SSLSocket):
+                    # Its own shutdown would take the state of TLS away from that caller's thread.
+                    super(ssl.SSLSocket, sock).shutdown(socket.SHUT_RDWR)
+                else:
+                    sock.shutdown(socket.SHUT_RDWR)
 
     def reset(self) -> None:
         """Closes the connection and discards unsent bytes, which the kernel would deliver when a partition ends."""
