@@ -258,19 +258,20 @@ fn the_documented_example_programs_run() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let manual = include_str!("../../docs/clients.md").replace(":8081", &format!(":{}", node.port));
-    for (language, program, probe, arguments) in
-        [("python", "python3", &["--version"][..], &["kv.py"][..]), ("js", "node", &["-e", "fetch"], &["kv.mjs"])]
-    {
+    for (language, program, probe, file, printed) in [
+        ("python", "python3", &["--version"][..], "kv.py", "Alice\n"),
+        ("js", "node", &["-e", "fetch"], "kv.mjs", "Alice\n"),
+        ("java", "java", &["--describe-module", "jdk.compiler"], "Count.java", "1\n1\n"),
+    ] {
         let (_, rest) = manual.split_once(&format!("```{language}\n")).expect(language);
         let (source, _) = rest.split_once("```").expect("its end");
         if is_installed(program, runs(program, probe)) {
             send_request(&node, "DELETE /kv/user:1", "");
-            let file = dir.path().join(arguments[arguments.len() - 1]);
-            std::fs::write(file, source).expect("a scratch file");
+            std::fs::write(dir.path().join(file), source).expect("a scratch file");
             let mut command = Command::new(program);
-            command.args(arguments).current_dir(dir.path()).env("no_proxy", "localhost");
+            command.arg(file).current_dir(dir.path()).env("no_proxy", "localhost");
             let output = output(&mut command).exits(0);
-            assert!(output.stdout.starts_with(b"Alice\n"), "{output:?}");
+            assert!(output.stdout.starts_with(printed.as_bytes()), "{output:?}");
         }
     }
 }
