@@ -177,6 +177,29 @@ fn logged_requests(node: Node) -> Vec<Value> {
 }
 
 #[test]
+fn the_request_log_has_the_id_of_a_request_as_text() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[("REQUEST_LOG", "all")], &["-cores", "1"]);
+    let long = "x".repeat(200);
+    let cases = [
+        ("GET /kv/a", "X-Request-Id: a\"b", json!("a\"b")),
+        ("PUT /kv/a", "Traceparent: 00-ab-cd-01", json!("00-ab-cd-01")),
+        ("POST /incr?key=n", "traceparent: 00-ab-cd-01\r\nx-request-id: 7", json!("7")),
+        ("GET /nowhere", &format!("X-Request-Id: {long}"), json!(long[..128])),
+        ("GET /kv/a", "X-Other: 8", Value::Null),
+    ];
+    let mut client = node.connect();
+    for (line, fields, _) in &cases {
+        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\n{fields}\r\nContent-Length: 0\r\n\r\n");
+        client.send(request.as_bytes()).unwrap();
+        client.answer().unwrap();
+    }
+    drop(client);
+    let ids: Vec<Value> = logged_requests(node).iter().map(|line| line["id"].clone()).collect();
+    assert_eq!(ids, cases.map(|(_, _, id)| id));
+}
+
+#[test]
 fn long_lists_of_keys_continue_on_further_lines() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[("REQUEST_LOG", "writes")], &["-cores", "1"]);

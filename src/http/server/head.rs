@@ -222,6 +222,8 @@ pub(super) enum Field {
     /// Any other field whose name begins with `X-KV-`.
     Own,
     Range,
+    /// `X-Request-Id` or `traceparent`.
+    RequestId,
     TransferEncoding,
     Other,
 }
@@ -242,7 +244,9 @@ impl Field {
             10 if is(b"connection") => Field::Connection,
             10 if is(b"x-kv-after") => Field::After,
             11 if is(b"content-md5") => Field::ContentMd5,
+            11 if is(b"traceparent") => Field::RequestId,
             12 if is(b"content-type") => Field::ContentType,
+            12 if is(b"x-request-id") => Field::RequestId,
             13 if is(b"authorization") => Field::Authorization,
             13 if is(b"if-none-match") || is(b"content-range") => Field::Condition,
             14 if is(b"content-length") => Field::ContentLength,
@@ -336,7 +340,7 @@ impl<'a> KnownHeaders<'a> {
             Field::ContentEncoding => {
                 self.is_encoded |= members.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
             }
-            Field::ContentMd5 | Field::Own => self.has_checked_fields = true,
+            Field::ContentMd5 | Field::Own | Field::RequestId => self.has_checked_fields = true,
             Field::Expect => {
                 for member in members {
                     let known = member.eq_ignore_ascii_case(b"100-continue");

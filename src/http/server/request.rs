@@ -67,8 +67,8 @@ pub struct Request<'a> {
     pub has_range: bool,
     /// Whether `fields` has an `Idempotency-Key`.
     pub has_idempotency_key: bool,
-    /// Whether `fields` has a `Content-MD5`, an `Idempotency-Key` or a name that begins with `X-KV-`. They share one
-    /// flag, so that a request without them pays for one test.
+    /// Whether `fields` has a `Content-MD5`, an `Idempotency-Key`, an id for the logs or a name that begins with
+    /// `X-KV-`. They share one flag, so that a request without them pays for one test.
     pub has_checked_fields: bool,
     /// All header fields as they came, with the blank line; see `http::fields`.
     pub fields: &'a [u8],

@@ -106,6 +106,9 @@ metrics! {
     "kvstore_transaction_retries_total": "Attempts of transactions that were repeated, mostly after a conflict." {
         TransactionRetries = 67, "transaction_retries";
     }
+    "kvstore_increments_total": "Increments outside transactions. They also count as puts." {
+        Increments = 135, "increments";
+    }
     "kvstore_merged_transactions_total": "Transactions that have committed together with others on a popular key." {
         MergedTransactions = 122, "merged_transactions";
     }

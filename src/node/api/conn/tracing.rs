@@ -103,6 +103,7 @@ impl Responder {
         };
         let id = self.begin_trace(context, arrival, refused.name, &refused.key.unwrap_or_default());
         let from = context.out.bytes.len();
+        context.monitor.note_request_id(id, head.fields);
         context.monitor.note_refusal(id, context.now, error, op, refused.prefix);
         options.trace = Some(id);
         self.refuse(context, options, error);
@@ -127,6 +128,9 @@ impl Responder {
         }
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
+        if received.0.has_checked_fields {
+            context.monitor.note_request_id(id, received.0.fields);
+        }
         if !matches!(op, Op::Data(DataOp::Get { .. } | DataOp::Write(_))) || context.monitor.logs(arrival.writes) {
             let has_history = || context.core.shards.shared.history_windows().is_on();
             context.monitor.note_op(id, op, received.0.fields, context.encoder.now_ms, has_history);

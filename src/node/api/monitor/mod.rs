@@ -21,6 +21,7 @@ use self::warnings::Warnings;
 use super::request::op::{DataOp, Op};
 use super::response::error::ApiError;
 use crate::base::time::{Instant, nanos};
+use crate::http::fields;
 use crate::http::server::status::Status;
 use crate::node::messages::waits::{Cause, Wait, Waits};
 use crate::node::shared::logging::Logger;
@@ -35,6 +36,10 @@ const INTERVAL_MAX: Duration = Duration::from_millis(125);
 /// The most traces that an idle core keeps for reuse, and the longest buffer for fields that a trace keeps.
 const TRACES_KEPT: usize = 256;
 const FIELD_BYTES_KEPT: usize = 512;
+/// The header fields that may have the id of a request, by preference.
+const REQUEST_ID_FIELDS: [&str; 2] = ["X-Request-Id", "traceparent"];
+/// The most bytes of such an id that the logs show.
+const REQUEST_ID_BYTES_KEPT: usize = 128;
 
 /// The requests that get a line in `requests.log`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -144,6 +149,15 @@ impl Monitor {
         TraceId(NonZeroU32::new(self.traces.len() as u32).expect("one was just added"))
     }
 
+    /// Records the id that the client or a proxy has given a request, if there is one.
+    pub(super) fn note_request_id(&mut self, id: TraceId, header_fields: &[u8]) {
+        let request_id = REQUEST_ID_FIELDS.iter().find_map(|name| fields::values(header_fields, name).next());
+        if let Some(request_id) = request_id {
+            let kept = &request_id[..request_id.len().min(REQUEST_ID_BYTES_KEPT)];
+            self.traces[id.index()].details().request_id = Some(kept.to_vec());
+        }
+    }
+
     /// Records what the logs need of an operation, beyond a single key.
     pub(super) fn note_op(
         &mut self,
@@ -158,6 +172,9 @@ impl Monitor {
         trace.is_timed = matches!(op, Op::Data(op) if !matches!(op, DataOp::Watch(_)));
         if matches!(op, Op::Data(DataOp::Transaction(_) | DataOp::TerraformState(_))) {
             trace.details().is_transaction = true;
+        }
+        if let Op::Data(DataOp::Transaction(request)) = op {
+            trace.key.extend_from_slice(request.items[0].key.as_bytes());
         }
         if let Op::Data(DataOp::Past(request)) = op {
             trace.details().clock_wait = request.time.wait_max(now_ms);

@@ -64,7 +64,7 @@ pub(super) struct Trace {
     pub is_timed: bool,
     /// The name of the token, or nothing.
     pub name: String,
-    /// The only key of the request, or nothing.
+    /// The only key of the request, the first one of a transaction, or nothing.
     pub key: Vec<u8>,
     /// The fields for `requests.log` that are known at the start, or nothing if the request gets no line there.
     pub fields: Vec<u8>,
@@ -78,6 +78,8 @@ pub(super) struct Trace {
 #[derive(Default)]
 pub(super) struct Details {
     pub prefix: Option<Vec<u8>>,
+    /// The id from the request's header fields.
+    pub request_id: Option<Vec<u8>>,
     /// What the request does, if it is audited in `node.log`.
     pub action: Option<String>,
     pub downloads_file: bool,
@@ -135,6 +137,9 @@ impl Trace {
             0 => {}
             1..=KEY_BYTES_SHOWN => text += &format!(" {label} {}", quoted(key)),
             _ => text += &format!(" {label} {}...", quoted(&key[..KEY_BYTES_SHOWN])),
+        }
+        if let Some(request_id) = self.details.as_ref().and_then(|details| details.request_id.as_ref()) {
+            text += &format!(" id {}", quoted(request_id));
         }
         format!("{text} from {}", self.client())
     }

@@ -36,7 +36,7 @@ use super::conn::context::Context;
 use super::conn::read_hold::ReadHold;
 use super::conn::ready_response::ReadyResponse;
 use super::conn::slot::State;
-use super::request::op::{DataOp, Op};
+use super::request::op::{DataOp, KeyWrite, Op};
 use super::response::buffer::ResponseBuffer;
 use super::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
@@ -93,6 +93,14 @@ pub(super) fn respond(
     let mut encoded = ResponseBuffer::new(context.spare_buffers.take());
     encode(&mut encoded);
     Some(State::Ready(ReadyResponse::Encoded(encoded)))
+}
+
+/// Counts a conditional write of one key in the metrics, and returns its kind.
+fn count_conditional_write(counters: &Counters, request: &KeyWrite<'_>) -> WriteKind {
+    if request.effect.increment().is_some() {
+        counters.count(Metric::Increments);
+    }
+    count_write(counters, &request.content)
 }
 
 /// Counts a write of one key in the metrics, and returns its kind.

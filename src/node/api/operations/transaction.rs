@@ -2,7 +2,7 @@
 //! one key with an `Idempotency-Key`.
 
 use super::call::{Call, Progress};
-use super::{count_write, keyed};
+use super::{count_conditional_write, keyed};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Needed, Output, Verdict, parse_integer};
 use crate::base::condition::transaction::{Declined, Item, ItemResult, ItemWrite};
@@ -104,7 +104,7 @@ impl PendingTransaction {
         if limit.is_some() {
             once.size_rule = if may_shrink(request) { SizeRule::MustShrink } else { SizeRule::Refused };
         }
-        let written = count_write(&context.encoder.counters, content);
+        let written = count_conditional_write(&context.encoder.counters, request);
         let items = vec![to_item(key, Some((content, *effect)), options, context.encoder.now_ms)];
         let cancellation = Stop::default();
         let transaction =

@@ -2,11 +2,11 @@
 
 use std::num::NonZeroU64;
 
-use super::count_write;
 use super::keyed;
 use super::running::Operation;
 use super::shrink::ShrinkingWrite;
 use super::transaction::PendingTransaction;
+use super::{count_conditional_write, count_write};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::consistency::ConsistencyLevel;
@@ -106,9 +106,8 @@ fn propose(
         let write = ShrinkingWrite::start(context, request_id, key, proposal, limit)?;
         return Ok(State::running(Operation::Shrinking(write)));
     }
-    let client =
-        CoordinatorTicket::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) }
-            .into();
+    let written = count_conditional_write(&encoder.counters, request);
+    let client = CoordinatorTicket::WritingClient { request_id, written }.into();
     let any_of = std::mem::take(&mut request.options.any_of);
     context.coordinator.start_cas_any_of(context.core, client, CasRequest::new(key.into(), proposal), any_of);
     Ok(State::Write(context.now, Some(KeyBarrier::on(key))))

@@ -95,6 +95,24 @@ fn a_slow_request_names_the_member_or_the_disk_on_any_core() {
 }
 
 #[test]
+fn a_slow_transaction_is_logged_with_its_first_key_and_its_id() {
+    let cluster = monitored(None);
+    cluster.world.disk(ip_of(A)).slow_down(Duration::from_millis(600));
+    cluster.expect(A, "POST /txn?w=3 | X-Request-Id: r7", r#"{"items":[{"key":"b","by":1},{"key":"a"}]}"#, "");
+    let lines = take_lines(&cluster, "slow request");
+    assert!(lines[0].starts_with(r#"slow request: POST /txn key "b" id "r7" from "#), "{lines:?}");
+}
+
+#[test]
+fn increments_have_their_own_count() {
+    let cluster = monitored(None);
+    for line in ["POST /incr?key=n", "POST /incr?key=n | Idempotency-Key: a", "PUT /kv/a?if=absent", "PUT /kv/a"] {
+        cluster.expect(A, line, "", "200");
+    }
+    assert_eq!(["increments", "writes"].map(|name| cluster.metric(A, name)), [2, 4]);
+}
+
+#[test]
 fn the_wait_for_memory_before_a_body_is_read_counts() {
     let cluster = monitored(None);
     let cores = cluster.world.boot(ip_of(A), 1);
