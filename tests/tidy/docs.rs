@@ -245,8 +245,8 @@ fn read_pages(root: &Path, folder: &str, into: &mut Vec<Page>) {
         let name = entry.file_name().into_string().expect("names are UTF-8");
         let path = format!("{folder}{name}");
         if entry.path().is_dir() {
-            // Build output and hidden folders contain no pages of ours. Nor does `data`, which another user may own.
-            if name != "target" && path != "data" && !name.starts_with('.') {
+            // Builds, dependencies and hidden folders have no pages of ours. Nor has `data`, which another user may own.
+            if name != "target" && name != "node_modules" && path != "data" && !name.starts_with('.') {
                 read_pages(root, &format!("{path}/"), into);
             }
         } else if name.ends_with(".md") {
