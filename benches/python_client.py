@@ -4,7 +4,8 @@
     benches/python_client.py target/release/kvstore
 
 It starts three members and a Valkey server, and prints the median of this process's own time over several rounds, in
-which the clients take turns. The speed of the servers hardly matters. .ci/install fetches Valkey and the packages.
+which the clients take turns. Use a release build and an idle machine: the longer a call waits, the colder are the CPU's
+caches when it goes on. .ci/install fetches Valkey and the packages.
 """
 
 import argparse
