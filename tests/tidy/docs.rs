@@ -245,7 +245,7 @@ fn read_pages(root: &Path, folder: &str, into: &mut Vec<Page>) {
         let name = entry.file_name().into_string().expect("names are UTF-8");
         let path = format!("{folder}{name}");
         if entry.path().is_dir() {
-            // Builds, dependencies and hidden folders have no pages of ours. Nor has `data`, which another user may own.
+            // Builds, dependencies and hidden folders have none of our pages, and another user may own `data`.
             if name != "target" && name != "node_modules" && path != "data" && !name.starts_with('.') {
                 read_pages(root, &format!("{path}/"), into);
             }
