@@ -84,7 +84,11 @@ impl Valkey {
     /// Makes `BGSAVE` fail, after which the server refuses writes and `PING`.
     pub(super) fn while_unable_to_save(&mut self, test_node: &TestNode, meanwhile: impl FnOnce()) {
         let dump = test_node.1.path().join(format!("{}.rdb", self.port));
-        std::fs::create_dir(&dump).expect("nothing was saved");
+        // `FLUSHALL` saves an empty file.
+        if dump.exists() {
+            std::fs::remove_file(&dump).expect("it is a file");
+        }
+        std::fs::create_dir(&dump).expect("the name is free");
         self.run("BGSAVE");
         self.wait_for_ping("MISCONF");
         meanwhile();
