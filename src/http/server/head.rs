@@ -287,6 +287,7 @@ pub(super) struct KnownHeaders<'a> {
     is_conditional: bool,
     is_encoded: bool,
     has_range: bool,
+    has_request_id: bool,
     has_idempotency_key: bool,
     has_checked_fields: bool,
     close: bool,
@@ -340,7 +341,7 @@ impl<'a> KnownHeaders<'a> {
             Field::ContentEncoding => {
                 self.is_encoded |= members.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
             }
-            Field::ContentMd5 | Field::Own | Field::RequestId => self.has_checked_fields = true,
+            Field::ContentMd5 | Field::Own => self.has_checked_fields = true,
             Field::Expect => {
                 for member in members {
                     let known = member.eq_ignore_ascii_case(b"100-continue");
@@ -353,6 +354,7 @@ impl<'a> KnownHeaders<'a> {
                 self.has_checked_fields = true;
             }
             Field::Range => self.has_range = true,
+            Field::RequestId => self.has_request_id = true,
             _ => {}
         }
     }
@@ -399,6 +401,7 @@ impl<'a> KnownHeaders<'a> {
                 is_conditional: self.is_conditional,
                 is_encoded: self.is_encoded,
                 has_range: self.has_range,
+                has_request_id: self.has_request_id,
                 has_idempotency_key: self.has_idempotency_key,
                 has_checked_fields: self.has_checked_fields,
                 fields,

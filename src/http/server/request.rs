@@ -65,10 +65,12 @@ pub struct Request<'a> {
     pub is_encoded: bool,
     /// Whether `fields` has a `Range`.
     pub has_range: bool,
+    /// Whether `fields` has an `X-Request-Id` or a `traceparent`.
+    pub has_request_id: bool,
     /// Whether `fields` has an `Idempotency-Key`.
     pub has_idempotency_key: bool,
-    /// Whether `fields` has a `Content-MD5`, an `Idempotency-Key`, an id for the logs or a name that begins with
-    /// `X-KV-`. They share one flag, so that a request without them pays for one test.
+    /// Whether `fields` has a `Content-MD5`, an `Idempotency-Key` or a name that begins with `X-KV-`. They share one
+    /// flag, so that a request without them pays for one test.
     pub has_checked_fields: bool,
     /// All header fields as they came, with the blank line; see `http::fields`.
     pub fields: &'a [u8],
@@ -195,6 +197,7 @@ mod tests {
             is_conditional: false,
             is_encoded: false,
             has_range: false,
+            has_request_id: false,
             has_idempotency_key: false,
             has_checked_fields: false,
             fields: b"",

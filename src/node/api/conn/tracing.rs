@@ -128,7 +128,7 @@ impl Responder {
         }
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name(), key);
-        if received.0.has_checked_fields {
+        if received.0.has_request_id {
             context.monitor.note_request_id(id, received.0.fields);
         }
         if !matches!(op, Op::Data(DataOp::Get { .. } | DataOp::Write(_))) || context.monitor.logs(arrival.writes) {

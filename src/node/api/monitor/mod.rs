@@ -138,6 +138,7 @@ impl Monitor {
         if !name.is_empty() {
             trace.name.push_str(name);
         }
+        trace.request_id.clear();
         trace.key.clear();
         trace.key.extend_from_slice(key);
         id
@@ -154,7 +155,7 @@ impl Monitor {
         let request_id = REQUEST_ID_FIELDS.iter().find_map(|name| fields::values(header_fields, name).next());
         if let Some(request_id) = request_id {
             let kept = &request_id[..request_id.len().min(REQUEST_ID_BYTES_KEPT)];
-            self.traces[id.index()].details().request_id = Some(kept.to_vec());
+            self.traces[id.index()].request_id.extend_from_slice(kept);
         }
     }
 

@@ -66,15 +66,14 @@ impl RequestLog {
 /// Encodes the fields that are known when a request starts, with a line feed before those of each further line. `op` is
 /// `None` if the request could not be decoded.
 pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
-    let request_id = trace.details.as_ref().and_then(|details| details.request_id.as_ref());
     let out = &mut trace.fields;
     let arrival = &trace.arrival;
     match &*trace.name {
         "" => out.extend_from_slice(b",\"name\":null"),
         name => put_text(out, b",\"name\":", name.as_bytes()),
     }
-    if let Some(request_id) = request_id {
-        put_text(out, b",\"id\":", request_id);
+    if !trace.request_id.is_empty() {
+        put_text(out, b",\"id\":", &trace.request_id);
     }
     // Methods and routes are constants, which need no escapes.
     out.extend_from_slice(b",\"method\":\"");

@@ -66,6 +66,8 @@ pub(super) struct Trace {
     pub name: String,
     /// The only key of the request, the first one of a transaction, or nothing.
     pub key: Vec<u8>,
+    /// The id from the request's header fields, or nothing. Behind some proxies, every request has one.
+    pub request_id: Vec<u8>,
     /// The fields for `requests.log` that are known at the start, or nothing if the request gets no line there.
     pub fields: Vec<u8>,
     /// The status, once the response has begun.
@@ -78,8 +80,6 @@ pub(super) struct Trace {
 #[derive(Default)]
 pub(super) struct Details {
     pub prefix: Option<Vec<u8>>,
-    /// The id from the request's header fields.
-    pub request_id: Option<Vec<u8>>,
     /// What the request does, if it is audited in `node.log`.
     pub action: Option<String>,
     pub downloads_file: bool,
@@ -138,8 +138,8 @@ impl Trace {
             1..=KEY_BYTES_SHOWN => text += &format!(" {label} {}", quoted(key)),
             _ => text += &format!(" {label} {}...", quoted(&key[..KEY_BYTES_SHOWN])),
         }
-        if let Some(request_id) = self.details.as_ref().and_then(|details| details.request_id.as_ref()) {
-            text += &format!(" id {}", quoted(request_id));
+        if !self.request_id.is_empty() {
+            text += &format!(" id {}", quoted(&self.request_id));
         }
         format!("{text} from {}", self.client())
     }
