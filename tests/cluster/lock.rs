@@ -272,6 +272,8 @@ fn a_waiter_says_what_it_waits_for() {
     };
     let (holder, _) = fixture.hold(LONG_LEASE, "echo >started; exec sleep 120");
     assert_explained(&format!("\"job\": process {} on ", holder.0.id()));
+    put(&fixture.node, "/put?ttl=90m", "job", "process 7 on old");
+    assert_explained("process 7 on old holds it");
     put(&fixture.node, "/put?ttl=90m", "job", "secret");
     assert_explained("a value that expires in 1h");
     put(&fixture.node, "/put", "job", "secret");

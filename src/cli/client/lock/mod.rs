@@ -108,7 +108,7 @@ impl Lock {
         Requests {
             key: self.name.clone(),
             ttl: self.ttl,
-            holder: format!("process {} on {} ({:016x})", std::process::id(), host(), random_u64()),
+            holder: format!("process {} on {} {:016x}{:016x}", std::process::id(), host(), random_u64(), random_u64()),
             id: u128::from(random_u64()) << 64 | u128::from(random_u64()),
             w: options.w,
             consistency: options.consistency.clone(),

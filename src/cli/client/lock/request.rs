@@ -69,7 +69,8 @@ pub(super) enum Cause {
 pub(super) struct Requests {
     pub(super) key: Vec<u8>,
     pub(super) ttl: Duration,
-    /// The value of the key, which tells people who holds the lock. A random part tells it from that of any other term.
+    /// The value of the key, which tells people who holds the lock. It ends in 32 random digits, as in our clients, so
+    /// that no two acquisitions have the same value.
     pub(super) holder: String,
     /// A random number that makes the idempotency keys unique.
     pub(super) id: u128,

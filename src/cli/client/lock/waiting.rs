@@ -37,10 +37,10 @@ fn describe(row: &Value, now_ms: u64) -> String {
     };
     let left = show_duration(Duration::from_secs(expiry_ms.saturating_sub(now_ms).div_ceil(1000)));
     let value = row["value"].as_str().unwrap_or_default();
-    let holder = value.rsplit_once(" (").map_or(value, |(holder, _random)| holder);
-    match holder.splitn(5, ' ').collect::<Vec<_>>()[..] {
-        ["process", _, "on", _] => {
-            format!("{holder:.100} holds it, with a lease that expires in {left} unless it is renewed")
+    match value.splitn(6, ' ').collect::<Vec<_>>()[..] {
+        // In 0.18.0, the value has no random part.
+        ["process", id, "on", host] | ["process", id, "on", host, _] => {
+            format!("process {id:.20} on {host:.80} holds it, with a lease that expires in {left} unless it is renewed")
         }
         _ => format!("its key has a value that expires in {left}"),
     }
