@@ -5,26 +5,33 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
-use crate::node::real_clients::is_installed;
+use crate::node::real_clients::{is_installed, runs};
 use crate::process::finish;
 use crate::three_nodes::{SHORT_TIMEOUT, ThreeNodes, peer_list};
 
 const SCENARIOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/scenarios.py");
+const PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python-packages");
 
-/// Lets the Python programs of a command import the client, and the packages that `.ci/install` has fetched.
+/// Lets the Python programs of a command import the client, and the packages that were installed for the tests.
 pub(super) fn with_python_client(program: &str) -> Command {
     let root = env!("CARGO_MANIFEST_DIR");
     let mut command = Command::new(program);
-    command.env("PYTHONPATH", format!("{root}/clients/python:{root}/target/python-packages"));
+    command.env("PYTHONPATH", format!("{root}/clients/python:{PACKAGES}"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 
+/// Says whether the Python client can run. The first call installs its dependency, if that is missing.
 pub(super) fn has_python() -> bool {
-    let check = "import sys, httptools; assert sys.version_info >= (3, 11)";
-    let output = with_python_client("python3").args(["-c", check]).output();
-    is_installed("Python 3.11 with httptools (run .ci/install)", output.is_ok_and(|output| output.status.success()))
+    static HAS_PARSER: LazyLock<bool> = LazyLock::new(|| {
+        let import = with_python_client("python3").args(["-c", "import httptools"]).output();
+        import.is_ok_and(|import| import.status.success())
+            || runs("python3", &["-m", "pip", "install", "--upgrade", "--target", PACKAGES, "httptools"])
+    });
+    is_installed("Python 3.11", runs("python3", &["-c", "import sys; assert sys.version_info >= (3, 11)"]))
+        && is_installed("httptools from pip", *HAS_PARSER)
 }
 
 fn run_scenario(name: &str, settings: &[(&str, &str)]) {
