@@ -53,3 +53,18 @@ fn a_transaction_that_the_previous_release_has_half_applied_is_finished_after_th
         (text == "{\"count\":128}\n").then_some(()).ok_or(text)
     });
 }
+
+#[test]
+#[ignore = "long run"]
+fn a_guard_is_refused_by_the_previous_release_and_evaluated_beside_it() {
+    let Some(old) = previous_release() else { return };
+    let mut mixed = MixedCluster::start(&old);
+    mixed.restart(0, None);
+    assert_eq!(transact(mixed.node(1), r#"{"items":[{"key":"lock","value":"mine"}]}"#).0, 200);
+    let write = |at, holder| {
+        let body = format!(r#"{{"items":[{{"key":"lock","if_value":"{holder}"}},{{"key":"count","by":1}}]}}"#);
+        transact(mixed.node(at), &body).0
+    };
+    assert_eq!([write(1, "mine"), write(0, "other"), write(0, "mine")], [400, 412, 200]);
+    assert_eq!(get(mixed.node(2), "/kv/count"), (200, "1".to_owned()));
+}

@@ -240,6 +240,19 @@ fn full_disks_keep_the_receipts_of_deletions_and_give_stored_answers() {
 }
 
 #[test]
+fn full_disks_evaluate_the_guard_of_a_deletion() {
+    let cluster = with_full_members(0, &[]);
+    cluster.expect(A, "PUT /kv/lock", "mine", "200");
+    cluster.expect(A, "PUT /kv/k", "v", "200");
+    (A..=C).for_each(|node| cluster.make_full(node));
+    for (holder, deletion, read) in [("other", "412", "200 v"), ("mine", "200", "404")] {
+        let body = format!(r#"{{"items":[{{"key":"lock","if_value":"{holder}"}},{{"key":"k","delete":true}}]}}"#);
+        cluster.expect(A, "POST /txn", &body, deletion);
+        cluster.expect(A, "GET /kv/k", "", read);
+    }
+}
+
+#[test]
 #[ignore = "long run"]
 fn a_full_disk_deletes_without_a_receipt_once_those_have_used_up_their_space() {
     let cluster = with_full_members(0, &[]);
