@@ -66,6 +66,8 @@ def as_item(item: Json) -> Json:
         encoded["key"] = as_key(item["key"])
     if "ttl" in item:
         encoded["ttl"] = as_duration(item["ttl"])
+    if isinstance(item.get("if_value"), bytes):
+        encoded["if_value"] = item["if_value"].decode()
     if isinstance(item.get("value"), bytes):
         encoded["base64"] = as_base64(encoded.pop("value"))
     return encoded

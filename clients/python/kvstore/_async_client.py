@@ -88,7 +88,8 @@ class AsyncClient(BaseClient):
             if not term.expired():
                 raise
         finally:
-            loss = await lease._release()
+            task = asyncio.current_task()
+            loss = await lease._release(is_cancelled=task is not None and task.cancelling() > 0)
         if loss or term.expired():
             raise loss or LeaseLost(f"{key!r} was not renewed in time")
 

@@ -159,8 +159,8 @@ def _write_item(key: str, value: str | bytes) -> str:
 async def _write(client: BaseClient, request: Request, is_increment: bool = False) -> Response:
     """Sends a request that may write. If it can have a receipt, it is repeated after an unknown outcome too."""
     own_key = request.idempotency_key
-    if own_key is not None and not own_key.isprintable():
-        raise ValueError("an idempotency key must consist of printable characters")
+    if own_key and not (own_key.isprintable() and max(own_key) <= "\xff"):
+        raise ValueError("an idempotency key must consist of printable Latin-1 characters")
     if request.is_write and client._receipts and (own_key is not None or request.locked_keys or is_increment):
         repeats = request.repeats = Repeats(own_key, client._retry_for + client._timeout)
         try:

@@ -60,6 +60,10 @@ class Cluster:
         self._rebalanced_at = time.monotonic()
         self._rebalanced_in_pid = os.getpid()
 
+    def __getstate__(self) -> dict[str, object]:
+        """Leases and watches stay in their process."""
+        return {**vars(self), "ongoing": set()}
+
     def close(self) -> None:
         self.times_closed += 1
         for work in list(self.ongoing):
@@ -160,7 +164,7 @@ class Cluster:
             while not (winner := await race.wait()):
                 if not is_wanted():
                     raise race.failure()
-                if turn and len(self.nodes.all) > 1 and node.is_quiet():
+                if turn and node.is_quiet() and self._has_alternative_to(node):
                     # The next calls can go to another node.
                     turn.end()
                 # After the refusal of a proxy, there is no retry in which another node could answer.
@@ -169,6 +173,9 @@ class Cluster:
                 if not race.exchanges:
                     raise race.failure()
             return winner
+
+    def _has_alternative_to(self, node: Node) -> bool:
+        return any(not (other.is_silent or other.is_overdue()) for other in self.nodes.all if other is not node)
 
     def _hedge(self, race: Race) -> None:
         """Asks one more node, if all that were asked are overdue and the budget allows it."""
@@ -191,7 +198,7 @@ class Cluster:
                     continue
                 if may_move and not exchange.was_sent:
                     break
-                if turn and node.is_quiet():
+                if turn and node.is_quiet() and self._has_alternative_to(node):
                     # The next writes of the key can go to another node.
                     turn.end()
                 if request.repeats and await self._all_ignore_probes(race, timeout):

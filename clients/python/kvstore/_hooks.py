@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from ._errors import Error
+from ._errors import Error, is_callers_timeout
 
 Token = str | Callable[[], str]
 Headers = Mapping[str, str] | Callable[[], Mapping[str, str]]
@@ -43,9 +43,15 @@ class Hooks:
         self.on_attempt = on_attempt
 
     def header_lines(self) -> str:
+        """If a function fails, so does the attempt. Only an Error lets the caller learn about earlier attempts."""
         token, headers = self._token, self._headers
-        authorization = token if isinstance(token, str) else _authorization(token())
-        return authorization + (headers if isinstance(headers, str) else _lines(headers()))
+        try:
+            authorization = token if isinstance(token, str) else _authorization(token())
+            return authorization + (headers if isinstance(headers, str) else _lines(headers()))
+        except Exception as error:
+            if is_callers_timeout(error):
+                raise
+            raise Error(f"the function for the token or the headers has failed: {error}") from error
 
 
 def report(on_attempt: Callable[[Attempt], object], attempt: Attempt) -> None:

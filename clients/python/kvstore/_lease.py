@@ -5,10 +5,12 @@ from collections.abc import Callable
 
 from ._arguments import Json
 from ._claim import Claim, Instant
-from ._errors import LeaseLost
+from ._errors import Error, LeaseLost
 
 # Timers stand still while the machine is suspended, so a lease looks at the clocks this often.
 CLOCK_CHECK_SECONDS = 0.2
+# A holder that is cancelled waits only this long for the deletion of its key, because its caller's time is up.
+CANCELLED_RELEASE_SECONDS = 1
 
 
 class Lease:
@@ -81,7 +83,7 @@ class Lease:
             sent_at = await self._claim.renew(lambda: self.is_held)
         except LeaseLost:
             raise
-        except Exception as error:  # noqa: BLE001, because the application's function for the token may raise any.
+        except Error as error:
             if not self._is_released.is_set():
                 self._loss = LeaseLost(f"{self._claim.key!r} was not renewed in time: {error}")
         else:
@@ -89,11 +91,11 @@ class Lease:
                 self._renewed = sent_at
                 self._on_change()
 
-    async def _release(self) -> LeaseLost | None:
+    async def _release(self, is_cancelled: bool = False) -> LeaseLost | None:
         """Returns the loss, if there was one. The deletion goes on in the background if the caller is interrupted."""
         self._on_change = lambda: None
         was_held = self.is_held
         self._is_released.set()
         if was_held:
-            await self._has_ended.wait_for(self._claim.delete_for)
+            await self._has_ended.wait_for(CANCELLED_RELEASE_SECONDS if is_cancelled else self._claim.delete_for)
         return self._loss

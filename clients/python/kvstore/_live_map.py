@@ -73,7 +73,7 @@ class LiveMap(Mapping[str, bytes]):
         """Returns whether to go on. Once the map is in use, even a refusal may pass, as when a token is replaced."""
         try:
             lines = await self._watch.next_items()
-        except Exception as error:  # noqa: BLE001, because the application's function for the token may raise any.
+        except Exception as error:  # noqa: BLE001, because no failure may end the updates unnoticed.
             is_news, self._failure = str(error) != str(self._failure), error
             if not self._has_started.is_set():
                 return False

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import pickle
 import signal
 import socket
 import threading
@@ -9,12 +10,14 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from email.utils import formatdate
 from itertools import count
 from queue import SimpleQueue
 from unittest import mock
 
-from kvstore import AsyncClient, ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome
+from kvstore import AsyncClient, Client, ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome
 from kvstore._asyncio_runtime import AsyncioRuntime
+from kvstore._node import OVERDUE_SECONDS
 from kvstore._queues import REQUESTS_PER_KEY
 from python_clients import AsyncioClient, PythonClient
 from servers import Relay, down, running, silent, stub, stubs
@@ -98,7 +101,41 @@ class BothClients:
         kv = self.Client([NODE], lambda: next(tokens))
         self.assertIsNone(kv.get(self.key))
         self.assertRaisesRegex(Error, "401", kv.get, self.key)
-        self.assertRaises(ValueError, kv.get, self.key)
+        self.assertRaisesRegex(Error, "printable ASCII", kv.get, self.key)
+
+    def test_a_token_that_fails_hides_no_unknown_outcome(self):
+        def token():
+            if server.calls:
+                raise OSError("no token")
+            return TOKEN
+
+        with stub(None) as server:
+            server.usual_answer = (200, "1", ("Date", formatdate(usegmt=True)))
+            self.assertRaises(UnknownOutcome, self.Client([server.name], token).incr, "a")
+
+    def test_a_lease_outlasts_a_token_that_fails_once(self):
+        failures = []
+
+        def token():
+            if failures:
+                raise failures.pop()
+            return TOKEN
+
+        with self.Client([NODE], token).lock(self.key, 2 * TTL) as lease:
+            failures.append(OSError("no token"))
+            wait_until(lambda: not lease.is_held or (not failures and self.kv.get(self.key).version != lease.token))
+            self.assertTrue(lease.is_held)
+
+    def test_an_item_can_require_the_bytes_that_were_read(self):
+        self.kv.put(self.key, "é")
+        item = {"key": self.key, "if_value": self.kv.get(self.key).value, "value": "new"}
+        self.kv.transaction(item)
+        self.assertRaises(ConditionFailed, self.kv.transaction, item)
+
+    def test_the_error_for_a_bad_idempotency_key_does_not_have_the_token(self):
+        with self.assertRaises(ValueError) as raised:
+            self.kv.put(self.key, "", idempotency_key="заказ")
+        self.assertNotIn(TOKEN, repr(raised.exception))
 
     def test_headers_are_added_and_checked(self):
         authorization = {"Authorization": f"Bearer {TOKEN}"}
@@ -291,6 +328,28 @@ class OnlyAsyncio(unittest.IsolatedAsyncioTestCase):
                     await asyncio.Event().wait()
             self.assertIsNone(await kv.get(self.id()))
 
+    async def test_a_cancelled_holder_does_not_wait_for_nodes_that_are_down(self):
+        async with AsyncClient([NODE], TOKEN, retry_for=FOR_EVER) as kv:
+            with down() as address, self.assertRaises(TimeoutError):
+                async with asyncio.timeout(None) as deadline, kv.lock(self.id(), FOR_EVER):
+                    kv.set_nodes([address])
+                    deadline.reschedule(0)
+                    await asyncio.Event().wait()
+
+    async def test_calls_keep_their_turns_while_all_nodes_are_silent(self):
+        with stubs(2, VALUE) as servers:
+            for server in servers:
+                server.is_frozen = True
+            async with AsyncClient([server.name for server in servers], timeout=FOR_EVER) as kv:
+                calls = [asyncio.create_task(kv.get(str(n))) for n in range(10 * AsyncioRuntime.calls_max)]
+                await asyncio.wait(calls, timeout=8 * OVERDUE_SECONDS)
+                sent = sum(len(server.calls) for server in servers)
+                for server in servers:
+                    server.release.set()
+                await asyncio.gather(*calls)
+        # The first calls give up their turns before both nodes are overdue, and each call may go to both.
+        self.assertLessEqual(sent, 4 * AsyncioRuntime.calls_max)
+
     async def test_a_lock_whose_acquisition_is_cancelled_is_deleted(self):
         def cancel_after_write(attempt):
             if attempt.path == "/put":
@@ -302,6 +361,12 @@ class OnlyAsyncio(unittest.IsolatedAsyncioTestCase):
                     self.fail()
             while await kv.get(self.id()):
                 pass
+
+
+class Pickling(unittest.TestCase):
+    def test_a_client_can_be_pickled_while_it_holds_a_lock(self):
+        with Client([NODE], TOKEN) as kv, kv.lock(self.id(), FOR_EVER):
+            self.assertIsNotNone(pickle.loads(pickle.dumps(kv.get))(self.id()))
 
 
 class EventLoops(unittest.TestCase):
