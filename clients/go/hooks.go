@@ -19,11 +19,19 @@ type Attempt struct {
 	Err error
 }
 
+// With one of these, a program would get encoded values, or break the rules for repeating writes.
+var reservedHeaders = []string{"Accept-Encoding", "Idempotency-Key", "X-KV-Until"}
+
 // header returns what an attempt sends besides the headers of its request.
 func (c *Config) header(ctx context.Context) (http.Header, *Error) {
 	header := http.Header{}
 	if c.Header != nil {
 		c.Header(ctx, header)
+		for _, name := range reservedHeaders {
+			if header.Get(name) != "" {
+				return nil, &Error{Kind: ErrInvalid, Message: "only the client may set the header " + name}
+			}
+		}
 	}
 	header.Set("Accept", "application/json")
 	token := c.Token

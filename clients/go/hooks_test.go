@@ -53,3 +53,12 @@ func TestAClientTakesATokenOrAFunctionButNotBoth(t *testing.T) {
 	config := Config{Nodes: []string{"localhost:1"}, Token: "a", TokenFunc: func() string { return "b" }}
 	wantError(t, errorOf(New(config)), ErrInvalid)
 }
+
+func TestAProgramCannotSetTheHeadersOfRepeatedWrites(t *testing.T) {
+	for _, name := range []string{"accept-encoding", "idempotency-key", "x-kv-until"} {
+		set := func(_ context.Context, header http.Header) { header.Set(name, "1") }
+		kv := must(New(Config{Nodes: []string{"localhost:1"}, Header: set}))
+		t.Cleanup(kv.Close)
+		wantError(t, kv.Delete(ctx, "a"), ErrInvalid)
+	}
+}

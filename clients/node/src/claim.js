@@ -65,7 +65,10 @@ export class Claim {
    * @param {AbortSignal} closing
    */
   async delete(closing) {
-    const signal = AbortSignal.any([closing, AbortSignal.timeout(this.schedule.deleteForMs)]);
+    // The timer of AbortSignal.timeout cannot be cleared, and would keep its memory for the whole lease.
+    const expiry = new AbortController();
+    const timer = setTimeout(() => expiry.abort(), this.schedule.deleteForMs).unref();
+    const signal = AbortSignal.any([closing, expiry.signal]);
     try {
       await this.#whileHeld(signal, (condition) =>
         this.#client.delete(this.key, { condition, signal }).catch((error) => {
@@ -77,6 +80,8 @@ export class Claim {
       if (!(error instanceof LeaseLost && this.#mayBeDeleted)) {
         throw error;
       }
+    } finally {
+      clearTimeout(timer);
     }
   }
 

@@ -299,7 +299,8 @@ export class Cluster {
    * @param {Race} race
    */
   #hedge(race) {
-    const next = this.#rankedNodes().find((node) => !race.asked.includes(node));
+    const unasked = this.#rankedNodes().find((node) => !race.asked.includes(node));
+    const next = unasked ?? (race.mayAskAgain ? this.bestNode() : undefined);
     if (next === undefined || !(race.keepsLease || this.#hedges.take())) {
       return false;
     }
@@ -337,7 +338,7 @@ export class Cluster {
           break;
         }
         onOverdue(node);
-        if (request.repeats && this.#nodes.length > 1 && (race.keepsLease || this.#ignoresProbes(race))) {
+        if (request.repeats && (race.keepsLease || (this.#nodes.length > 1 && this.#ignoresProbes(race)))) {
           this.#hedge(race);
         }
       }

@@ -2,6 +2,7 @@
 
 import { isVerdict, Unavailable, UnknownOutcome } from "./errors.js";
 import { Exchange } from "./exchange.js";
+import { Instant } from "./instant.js";
 import { OVERDUE_MS, startTimeout } from "./waiting.js";
 
 /** @import { Request } from "./exchange.js" */
@@ -30,6 +31,11 @@ export class Race {
    * @type {Exchange | undefined}
    */
   #winner;
+  /**
+   * When the last exchange began, if the request keeps a lease.
+   * @type {Instant | undefined}
+   */
+  #askedAt;
   #wake = () => {};
   #request;
   #timeoutMs;
@@ -44,6 +50,11 @@ export class Race {
     return this.#request.leaseHedgeMs !== undefined;
   }
 
+  /** A lease asks a silent address again, because that may be a proxy, or only the connection may be broken. */
+  get mayAskAgain() {
+    return (this.#askedAt?.ageMs ?? 0) >= (this.#request.leaseHedgeMs ?? Infinity);
+  }
+
   /** @param {Node} node */
   add(node) {
     const { repeats, signal } = this.#request;
@@ -51,6 +62,7 @@ export class Race {
       repeats.isInDoubt = true;
     }
     this.asked.push(node);
+    this.#askedAt = this.keepsLease ? new Instant() : undefined;
     const exchange = new Exchange(node, this.#request, this.#timeoutMs);
     this.exchanges.add(exchange);
     exchange.answer.then(

@@ -3,12 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use tokio::time::Instant;
 
 use crate::Error;
 use crate::node::{Node, Reply};
 use crate::request::Request;
+
+/// With one of these, a program would get encoded values, or break the framing or the rules for repeating writes.
+const RESERVED_HEADERS: [&str; 5] =
+    ["accept-encoding", "content-length", "idempotency-key", "transfer-encoding", "x-kv-until"];
 
 /// One request to one node, as [`ClientBuilder::on_attempt`](crate::ClientBuilder::on_attempt) reports it. A call may
 /// make several, also at the same time.
@@ -47,7 +51,7 @@ impl Hooks {
         let mut headers = HeaderMap::new();
         for (name, value) in self.headers.iter().flat_map(|extra| extra()) {
             let name = HeaderName::try_from(name).map_err(Error::invalid_argument)?;
-            if name == CONTENT_LENGTH || name == TRANSFER_ENCODING {
+            if RESERVED_HEADERS.contains(&name.as_str()) {
                 return Err(Error::invalid_argument(format!("only the client may set the header {name}")));
             }
             headers.append(name, HeaderValue::try_from(value).map_err(Error::invalid_argument)?);

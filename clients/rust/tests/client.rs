@@ -238,7 +238,7 @@ async fn each_attempt_gets_a_token_and_headers_and_is_reported() -> TestResult {
 #[tokio::test]
 async fn an_extra_header_cannot_break_a_request() -> TestResult {
     let (_listener, address) = listen().await?;
-    for (name, value) in [("a b", "1"), ("a", "1\r\nb: 2"), ("Content-Length", "1")] {
+    for (name, value) in [("a b", "1"), ("a", "1\r\nb: 2"), ("Content-Length", "1"), ("Idempotency-Key", "1")] {
         let kv = Client::builder([&address]).headers_fn(move || [(name.into(), value.into())]).build()?;
         assert!(matches!(kv.get("a").await, Err(Error::InvalidArgument { .. })));
     }

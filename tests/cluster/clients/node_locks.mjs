@@ -161,6 +161,16 @@ test("a renewal passes the client's limits and a frozen node", async (t) => {
   await renewalOf(moved);
 });
 
+test("a renewal that gets no answer is sent to a single address again", async (t) => {
+  const skip = skippingClock(t);
+  const gateway = await proxy(t);
+  await using lease = await new Client([gateway.name], { token, timeoutMs: 600_000 }).lock("own/single", "1h");
+  let puts = 0;
+  gateway.mode = (path) => (path === "/put" && puts++ === 0 ? (skip(STEP_MS / 2), "freeze") : "forward");
+  skip(STEP_MS);
+  await renewalOf(lease);
+});
+
 test("a lock waits through an outage, but tryLock does not", async (t) => {
   const gateway = await proxy(t);
   const client = new Client([gateway.name], { token, retryForMs: 0 });
