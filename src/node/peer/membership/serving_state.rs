@@ -170,6 +170,14 @@ impl NotServing {
         NotServing { code: "joining", why }
     }
 
+    /// Returns the refusal of a node whose survey has not ended. That takes seconds if a peer does not answer.
+    fn while_starting(peers: &Peers) -> NotServing {
+        let unreached = peers.others().filter(|node| !peers.is_linked(*node));
+        let names: Vec<&str> = unreached.map(|node| peers.member_table.name(node)).collect();
+        let awaited = if names.is_empty() { String::new() } else { format!(", and waits for {}", names.join(", ")) };
+        NotServing { code: "joining", why: format!("this node is starting{awaited}; nothing was done; try again") }
+    }
+
     fn of_start(refusal: &Refusal) -> NotServing {
         let code = match refusal.kind {
             RefusalKind::Waiting => "joining",
@@ -226,7 +234,7 @@ impl Membership {
             (ServingState::Starting, None) if member_table.epoch.is_forced => {
                 ("joining", "the members exchange all their rows; nothing was done; kvstore cluster shows how far they are".to_owned())
             }
-            (ServingState::Starting, None) => ("joining", "this node is starting; nothing was done; try again".to_owned()),
+            (ServingState::Starting, None) => return NotServing::while_starting(peers),
             _ if !self.serving.routes_as_member || self.serving.has_non_member_core => {
                 ("not_member", "this node is being added to the cluster; try again".to_owned())
             }
