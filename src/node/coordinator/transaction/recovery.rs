@@ -28,28 +28,41 @@ use crate::node::shared::failure::Failure;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of records that one core finishes at a time. The others wait for the next sweep.
 const FINISHING_MAX: usize = 512;
+/// The number that it still finishes at a time after many failures.
+const FINISHING_MIN: usize = 8;
 
 /// The key and the stored version of each record in the shards of a core.
 type LocalRecords = Vec<(Box<[u8]>, Version)>;
 
 /// Finds the records that have stopped changing.
-#[derive(Default)]
 pub(super) struct Finisher {
     /// The time at which each record of the last sweep was first seen.
     seen: BTreeMap<(Box<[u8]>, Version), Instant>,
     finishing: BTreeSet<Box<[u8]>>,
+    /// The number of records that may be in `finishing`. Attempts that time out on a slow disk still write to it, so
+    /// too many at once would keep each other from ever succeeding.
+    limit: usize,
     is_sweeping: bool,
 }
 
+impl Default for Finisher {
+    fn default() -> Finisher {
+        Finisher { seen: BTreeMap::new(), finishing: BTreeSet::new(), limit: FINISHING_MAX, is_sweeping: false }
+    }
+}
+
 impl Finisher {
-    /// Returns the records that have not changed for longer than `idle_max`, and are not being finished.
+    /// Returns the records that have not changed for longer than `idle_max`, and are not being finished. If they are
+    /// too many, it chooses those that have waited longest.
     fn take_idle(&mut self, records: LocalRecords, now: Instant, idle_max: Duration) -> LocalRecords {
         let earlier = std::mem::take(&mut self.seen);
+        let mut by_age: Vec<_> =
+            records.into_iter().map(|record| (earlier.get(&record).copied().unwrap_or(now), record)).collect();
+        by_age.sort_by_key(|(since, _)| *since);
         let mut idle = Vec::new();
-        for record in records {
-            let mut since = earlier.get(&record).copied().unwrap_or(now);
+        for (mut since, record) in by_age {
             if now.since(since) > idle_max
-                && self.finishing.len() < FINISHING_MAX
+                && self.finishing.len() < self.limit
                 && self.finishing.insert(record.0.clone())
             {
                 idle.push(record.clone());
@@ -59,6 +72,13 @@ impl Finisher {
             self.seen.insert(record, since);
         }
         idle
+    }
+
+    /// Ends the attempt to finish the record under `key`. A failure halves the limit, and a success raises it by one.
+    fn end_attempt(&mut self, key: &[u8], has_succeeded: bool) {
+        self.finishing.remove(key);
+        let limit = if has_succeeded { self.limit + 1 } else { self.limit / 2 };
+        self.limit = limit.clamp(FINISHING_MIN, FINISHING_MAX);
     }
 }
 
@@ -108,11 +128,11 @@ impl Transactions {
         for (key, version) in self.finisher.take_idle(records, now, idle_max) {
             let work = async move |registers: &Registers| {
                 // After a failure, a later sweep finds the record again.
-                finish(registers, &key, version).await.ok();
-                key
+                let has_succeeded = finish(registers, &key, version).await.is_ok();
+                (key, has_succeeded)
             };
-            self.registers.spawn(work, |coordinator, _, key| {
-                coordinator.transactions.finisher.finishing.remove(&key);
+            self.registers.spawn(work, |coordinator, _, (key, has_succeeded)| {
+                coordinator.transactions.finisher.end_attempt(&key, has_succeeded);
             });
         }
     }
@@ -247,4 +267,32 @@ pub(super) async fn injected_bug_ignores(registers: &Registers, id: TransactionI
     }
     let row = registers.peek(&record_key(id.record)).await;
     row.is_ok_and(|row| Record::of(id, row.as_ref()).map(|record| record.state) == ignored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sweeps 2,000 records at this second, ends all attempts in the same way, and returns their keys.
+    fn sweep(finisher: &mut Finisher, second: u64, has_succeeded: bool) -> Vec<Box<[u8]>> {
+        let records = (0..2000).map(|number| (record_key(number).into(), Version::ZERO)).collect();
+        let now = Instant::default() + Duration::from_secs(second);
+        let idle = finisher.take_idle(records, now, Duration::ZERO);
+        idle.iter().for_each(|(key, _)| finisher.end_attempt(key, has_succeeded));
+        idle.into_iter().map(|(key, _)| key).collect()
+    }
+
+    #[test]
+    fn failures_slow_the_finisher_down_and_successes_restore_its_rate() {
+        let mut finisher = Finisher::default();
+        let counts: Vec<usize> = (0..11).map(|second| sweep(&mut finisher, second, second > 2).len()).collect();
+        assert_eq!(counts, [0, 512, 8, 8, 16, 32, 64, 128, 256, 512, 512]);
+    }
+
+    #[test]
+    fn records_that_keep_failing_hold_up_no_others() {
+        let mut finisher = Finisher::default();
+        let tried: BTreeSet<_> = (0..200).flat_map(|second| sweep(&mut finisher, second, false)).collect();
+        assert_eq!(tried.len(), 2000);
+    }
 }
