@@ -201,10 +201,9 @@ type claim struct {
 }
 
 func (c *Client) newClaim(row Row, s schedule) *claim {
-	// From the receipt, a hedge learns that another attempt has succeeded.
-	client := c.WithReceipts(true)
+	client := *c
 	client.limits = limits{timeout: c.limits.timeout, leaseHedgeAfter: s.hedgeAfter}
-	return &claim{client: client, schedule: s, row: row}
+	return &claim{client: &client, schedule: s, row: row}
 }
 
 // delete tries to delete the key until open ends, or until it has expired.

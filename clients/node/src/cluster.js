@@ -2,9 +2,10 @@
 
 import { randomInt } from "node:crypto";
 
-import { isForeign, isKeyUnavailable, Unavailable, UnknownOutcome } from "./errors.js";
+import { isForeign, isKeyUnavailable, KvError, Unavailable, UnknownOutcome } from "./errors.js";
 import { Patience } from "./patience.js";
 import { Race } from "./race.js";
+import { unknownAfter } from "./repeats.js";
 import { Turns } from "./turns.js";
 import { afterPolling, Budget, FIRST_PAUSE_MS, KeyQueues, LONGEST_PAUSE_MS, RequestQueue, sleep } from "./waiting.js";
 
@@ -329,6 +330,7 @@ export class Cluster {
       while (true) {
         const winner = await race.wait();
         if (winner) {
+          await winner.answer;
           return winner;
         }
         if (race.exchanges.size === 0) {
@@ -338,10 +340,17 @@ export class Cluster {
           break;
         }
         onOverdue(node);
-        if (request.repeats && (race.keepsLease || (this.#nodes.length > 1 && this.#ignoresProbes(race)))) {
+        // The write of a lease names a version, which only one attempt can find.
+        if (race.keepsLease || (request.repeats && this.#nodes.length > 1 && this.#ignoresProbes(race))) {
           this.#hedge(race);
         }
       }
+    } catch (cause) {
+      // Without a receipt, the error of one attempt says nothing about the others.
+      if (race.asked.length > 1 && !request.repeats && cause instanceof KvError) {
+        throw unknownAfter(cause);
+      }
+      throw cause;
     } finally {
       race.end();
     }

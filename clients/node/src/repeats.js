@@ -66,7 +66,7 @@ export class Repeats {
 }
 
 /** @type {(cause: unknown) => UnknownOutcome} */
-function unknownAfter(cause) {
+export function unknownAfter(cause) {
   if (!(cause instanceof KvError)) {
     return new UnknownOutcome("the write was aborted", { cause });
   }

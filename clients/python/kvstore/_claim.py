@@ -50,7 +50,7 @@ class Claim:
         self.value = f"{name} {secrets.token_hex(HOLDER_ID_BYTES)}"
         # The version with which the key was last written or read, or None if it is not known to have the value.
         self.version: str | None = None
-        self.client = client.with_options(consistency=client._at_least_quorum(), receipts=True)
+        self.client = client.with_options(consistency=client._at_least_quorum())
         # A second attempt fits between `renew_after` and `lost_after`, even if the first meets silence.
         self._hasty = self.client.with_options(timeout=min(client._timeout, usable / 4), retry_for=0)
         self._hasty._skips_queues = True
