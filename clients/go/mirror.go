@@ -12,30 +12,30 @@ import (
 // A Mirror is a map of the rows with a prefix, which a watch keeps current. It is safe for concurrent use. Do not
 // change the bytes of its values.
 type Mirror struct {
-	cancel context.CancelFunc
-	// filled is closed when the first state has arrived, and ended when err is set.
+	cancel context.CancelCauseFunc
+	// filled is closed when the first state has arrived, and ended when no further watch will begin.
 	filled, ended chan struct{}
-	err           error
 
 	mu          sync.RWMutex
 	rows        map[string]Row
 	confirmedAt instant
+	err         error
 }
 
 // Mirror waits for the rows with a prefix, also while the nodes are unavailable, and then follows their changes. The
 // context limits only the wait: the mirror runs until you close it.
 func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
-	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	running, cancel := alsoUntil(context.WithoutCancel(ctx), c.cluster.untilClosed())
 	m := &Mirror{cancel: cancel, filled: make(chan struct{}), ended: make(chan struct{})}
-	go m.follow(c.Watch(running, WatchOptions{Prefix: prefix}))
+	go m.keep(running, c.Watch(running, WatchOptions{Prefix: prefix}))
 	select {
 	case <-m.filled:
 		return m, nil
 	case <-m.ended:
-		cancel()
-		return nil, m.err
+		cancel(ErrClosed)
+		return nil, m.Err()
 	case <-ctx.Done():
-		cancel()
+		cancel(ErrClosed)
 		return nil, unavailable("the rows of the mirror have not arrived", ctx.Err())
 	}
 }
@@ -63,31 +63,37 @@ func (m *Mirror) Age() time.Duration {
 	return m.confirmedAt.age()
 }
 
-// Err returns nil while the mirror runs, and then [ErrClosed] or an error that no retry would change.
+// Err returns [ErrClosed] once the mirror has ended. If its watch is refused, as for a revoked token, it tries again
+// every second, and Err returns that error until the rows are current again.
 func (m *Mirror) Err() error {
-	select {
-	case <-m.ended:
-		return m.err
-	default:
-		return nil
-	}
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.err
 }
 
 // Close ends the watch. The rows stay readable.
 func (m *Mirror) Close() {
-	m.cancel()
+	m.cancel(ErrClosed)
 	<-m.ended
 }
 
-func (m *Mirror) follow(events iter.Seq2[Event, error]) {
+// keep starts one watch after the other. Once the mirror is in use, any error may pass, as when a token is replaced.
+func (m *Mirror) keep(running context.Context, events iter.Seq2[Event, error]) {
 	defer close(m.ended)
-	markFilled := sync.OnceFunc(func() { close(m.filled) })
+	for {
+		m.follow(events)
+		if !m.isFilled() || errors.Is(m.err, ErrClosed) {
+			return
+		}
+		sleep(running, running, longestBackoff)
+	}
+}
+
+// follow applies the events of one watch, which ends with an error.
+func (m *Mirror) follow(events iter.Seq2[Event, error]) {
 	// Changes go to the state while one arrives, and readers see it only when it is whole.
 	target, isWhole := map[string]Row{}, false
 	for event, err := range events {
-		if m.err = err; errors.Is(err, context.Canceled) {
-			m.err = ErrClosed
-		}
 		m.mu.Lock()
 		switch event.Kind {
 		case StateBegin:
@@ -99,10 +105,23 @@ func (m *Mirror) follow(events iter.Seq2[Event, error]) {
 		case Deleted:
 			delete(target, event.Key)
 		}
-		if isWhole && event.Next != "" && event.WaitingFor == "" {
-			m.confirmedAt = thisInstant()
-			markFilled()
+		if err != nil {
+			m.err = err
+		} else if isWhole && event.Next != "" && event.WaitingFor == "" {
+			if !m.isFilled() {
+				close(m.filled)
+			}
+			m.confirmedAt, m.err = thisInstant(), nil
 		}
 		m.mu.Unlock()
+	}
+}
+
+func (m *Mirror) isFilled() bool {
+	select {
+	case <-m.filled:
+		return true
+	default:
+		return false
 	}
 }

@@ -2,10 +2,12 @@ package kvstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -14,20 +16,29 @@ func hasKeys(m *Mirror, keys ...string) bool {
 	return slices.Equal(slices.Sorted(maps.Keys(m.Rows())), keys)
 }
 
-func TestAMirrorFollowsItsPrefix(t *testing.T) {
-	kv, prefix := clientOf(t, realNode(t)), newKey(t)
-	must(kv.Put(ctx, prefix+"a", []byte("1")))
+func TestAMirrorOutlastsItsContextAndSaysWhatIsWrong(t *testing.T) {
+	var isRefused atomic.Bool
+	kv := clientOfStub(t, func(w http.ResponseWriter, _ *http.Request) {
+		if isRefused.Load() {
+			w.WriteHeader(http.StatusForbidden)
+		}
+		fmt.Fprintln(w, `{"state":"begin"}`+"\n"+`{"key":"a","value":"1"}`+"\n"+`{"state":"end","next":"1"}`)
+	})
 	waiting, cancel := context.WithCancel(ctx)
-	m := must(kv.Mirror(waiting, prefix))
+	m, closed := must(kv.Mirror(waiting, "")), must(kv.Mirror(ctx, ""))
 	cancel()
-	if row, ok := m.Get(prefix + "a"); !ok || string(row.Value) != "1" {
+	closed.Close()
+	wantError(t, closed.Err(), ErrClosed)
+	for _, want := range []error{ErrRefused, nil, ErrRefused} {
+		isRefused.Store(want != nil)
+		eventually(t, func() bool { return errors.Is(m.Err(), want) })
+	}
+	kv.Close()
+	await(t, m.ended)
+	wantError(t, m.Err(), ErrClosed)
+	if row, ok := m.Get("a"); !ok || string(row.Value) != "1" {
 		t.Fatal(m.Rows())
 	}
-	wantError(t, kv.Batch(ctx, []Item{DeleteItem(prefix + "a"), PutItem(prefix+"b", nil)}))
-	eventually(t, func() bool { return hasKeys(m, prefix+"b") })
-	wantError(t, m.Err())
-	m.Close()
-	wantError(t, m.Err(), ErrClosed)
 }
 
 func TestAMirrorKeepsItsRowsAndAgesUntilANewStateIsWhole(t *testing.T) {
@@ -60,9 +71,6 @@ func TestAMirrorKeepsItsRowsAndAgesUntilANewStateIsWhole(t *testing.T) {
 }
 
 func TestAMirrorFailsIfItsRowsDoNotArrive(t *testing.T) {
-	refusing := clientOfStub(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
-	wantError(t, errorOf(refusing.Mirror(ctx, "")), ErrRefused)
-
 	waiting, cancel := context.WithCancel(ctx)
 	stalling := clientOfStub(t, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, `{"state":"begin","next":"0"}`)

@@ -159,7 +159,10 @@ export interface Mirror extends Disposable {
    * this grows. After such a gap, the missed changes may still be on their way.
    */
   readonly ageMs: number;
-  /** Why the watch has ended for good, if it has: it was closed, or refused. */
+  /**
+   * Why the mirror has been closed, or why its watch was refused. After a refusal, or if `token` or `headers` throws,
+   * it tries again every second, and clears this once it is current.
+   */
   readonly error: unknown;
   close(): void;
 }

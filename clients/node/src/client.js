@@ -210,7 +210,7 @@ export class Client {
   /** @type {api.Client["mirror"]} */
   async mirror(prefix, options = {}) {
     checkOptions(options, "signal");
-    return Mirror.open(this, prefix, options.signal);
+    return Mirror.open(this, prefix, this.#cluster.closing, options.signal);
   }
 
   /** @type {api.Client["lock"]} */
@@ -246,8 +246,7 @@ export class Client {
     const schedule = scheduleOf(ttl);
     const consistency = this.#atLeastQuorum();
     const client = this.withOptions({ consistency });
-    // From the receipt, a hedge learns that another attempt has succeeded.
-    const keeper = new Client(this, { consistency, receipts: true, retryForMs: 0 });
+    const keeper = new Client(this, { consistency, retryForMs: 0 });
     keeper.#settings.leaseHedgeMs = schedule.hedgeAfterMs;
     const claim = new Claim(keeper, checkedKey(key), name, schedule);
     return new Acquisition(client, this.#cluster, claim, { waits, signal: options.signal }).run();

@@ -1,8 +1,7 @@
 // A map that a watch keeps current.
 
-import { Unavailable } from "./errors.js";
 import { Instant } from "./instant.js";
-import { onAbort } from "./waiting.js";
+import { LONGEST_PAUSE_MS, onAbort, sleep } from "./waiting.js";
 
 /** @import * as api from "./api.js" */
 
@@ -13,18 +12,20 @@ export class Mirror {
   /** @type {unknown} */
   error;
   #confirmedAt = new Instant();
+  #isFilled = false;
   #ending = new AbortController();
 
   /**
    * Resolves once the mirror has its first rows.
-   * @param {api.Client} client @param {string} prefix @param {AbortSignal | undefined} signal
+   * @param {api.Client} client @param {string} prefix @param {AbortSignal} closing
+   * @param {AbortSignal | undefined} signal
    */
-  static async open(client, prefix, signal) {
+  static async open(client, prefix, closing, signal) {
     const mirror = new Mirror();
-    const lines = client.watch(prefix, { signal: mirror.#ending.signal });
+    const ending = AbortSignal.any([mirror.#ending.signal, closing]);
     /** @type {PromiseWithResolvers<void>} */
     const { promise, resolve, reject } = Promise.withResolvers();
-    mirror.#follow(lines, resolve).catch((error) => reject((mirror.error = error)));
+    mirror.#keep(client, prefix, ending, resolve).catch((error) => reject((mirror.error = error)));
     await onAbort(promise, signal, () => mirror.#ending.abort(signal?.reason));
     return mirror;
   }
@@ -39,6 +40,25 @@ export class Mirror {
 
   [Symbol.dispose]() {
     this.close();
+  }
+
+  /**
+   * Starts one watch after the other. Once the mirror is in use, any error may pass, as when a token is replaced.
+   * @param {api.Client} client @param {string} prefix @param {AbortSignal} signal @param {() => void} onConfirmed
+   */
+  async #keep(client, prefix, signal, onConfirmed) {
+    while (!signal.aborted) {
+      try {
+        await this.#follow(client.watch(prefix, { signal }), onConfirmed);
+      } catch (error) {
+        if (!this.#isFilled) {
+          throw error;
+        }
+        this.error = error;
+        await sleep(LONGEST_PAUSE_MS, signal);
+      }
+    }
+    throw signal.reason;
   }
 
   /** @param {AsyncIterable<api.WatchLine>} lines @param {() => void} onConfirmed */
@@ -62,9 +82,10 @@ export class Mirror {
       }
       if (target === this.rows && line.next !== undefined && line.waiting_for === undefined) {
         this.#confirmedAt = new Instant();
+        this.#isFilled = true;
+        this.error = undefined;
         onConfirmed();
       }
     }
-    throw new Unavailable("the client was closed");
   }
 }

@@ -1,13 +1,17 @@
 //! A map that a watch keeps current.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::clock::Moment;
-use crate::{Client, Error, Event, Row};
+use crate::retry::LONGEST_BACKOFF;
+use crate::{Client, Error, Event, Row, Watch};
 
 /// The rows with a prefix, which a task keeps current until the last clone is dropped. [`Client::mirror`] returns it.
 #[derive(Clone, Debug)]
@@ -20,7 +24,7 @@ struct State {
     rows: BTreeMap<String, Row>,
     /// Is `None` until the first rows have arrived.
     confirmed_at: Option<Moment>,
-    /// Why the watch has ended.
+    /// Why the last watch has ended, unless a later one has been confirmed.
     error: Option<Error>,
 }
 
@@ -37,9 +41,13 @@ impl Client {
     /// ```
     pub async fn mirror(&self, prefix: impl AsRef<str>) -> Result<Mirror, Error> {
         let (sender, state) = watch::channel(State::default());
-        let events = self.watch(prefix).stream();
+        let (options, mut closing) = (self.watch(prefix), self.cluster.closing());
         tokio::spawn(async move {
-            let error = follow(events.take_until(Box::pin(sender.closed())), &sender).await;
+            let (is_closed, is_dropped) = (pin!(closing.changed()), pin!(sender.closed()));
+            let error = match select(select(is_closed, is_dropped), pin!(keep(options, &sender))).await {
+                Either::Left(_) => closed(),
+                Either::Right((error, _)) => error,
+            };
             sender.send_modify(|state| state.error = Some(error));
         });
         let mut mirror = Mirror { state };
@@ -68,11 +76,25 @@ impl Mirror {
         self.state.borrow().confirmed_at.map_or(Duration::MAX, Moment::age)
     }
 
-    /// Returns why the mirror has stopped, if it has: after [`Client::close`], or an error that no retry can cure.
+    /// Returns why the mirror has stopped, as after [`Client::close`]. If its watch is refused, as for a revoked token,
+    /// it tries again every second, and this returns that error until the rows are current again.
     pub fn error(&self) -> Option<Error> {
         let has_ended = self.state.has_changed().is_err();
         let error = self.state.borrow().error.clone();
         error.or_else(|| has_ended.then(|| Error::unavailable("the runtime of the mirror has ended")))
+    }
+}
+
+/// Starts one watch after the other, and returns only an error that comes before the first rows. Once the mirror is in
+/// use, any error may pass, as when a token is replaced.
+async fn keep(options: Watch, state: &watch::Sender<State>) -> Error {
+    loop {
+        let error = follow(options.clone().stream(), state).await;
+        if state.borrow().confirmed_at.is_none() {
+            return error;
+        }
+        state.send_modify(|state| state.error = Some(error));
+        sleep(LONGEST_BACKOFF).await;
     }
 }
 
@@ -84,9 +106,13 @@ async fn follow(mut events: impl Stream<Item = Result<Event, Error>> + Unpin, st
         match events.next().await {
             Some(Ok(event)) => state.send_modify(|state| state.apply(event, &mut arriving)),
             Some(Err(error)) => return error,
-            None => return Error::unavailable("the client was closed"),
+            None => return closed(),
         }
     }
+}
+
+fn closed() -> Error {
+    Error::unavailable("the client was closed")
 }
 
 impl State {
@@ -98,7 +124,8 @@ impl State {
             Event::StateBegin { .. } => *arriving = Some(BTreeMap::new()),
             Event::StateEnd => self.rows = arriving.take().unwrap_or_default(),
             Event::Checkpoint { waiting_for: None, .. } if arriving.is_none() => {
-                self.confirmed_at = Some(Moment::now())
+                self.confirmed_at = Some(Moment::now());
+                self.error = None;
             }
             Event::Checkpoint { .. } | Event::Interrupted(_) => {}
         }

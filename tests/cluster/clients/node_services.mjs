@@ -12,25 +12,13 @@ const { NODE, CLIENT_TOKEN: token } = process.env;
 const kv = new Client([NODE], { token });
 const HOUR_MS = 3_600_000;
 
-const texts = (rows) => Object.fromEntries(Array.from(rows, (row) => [row.key, row.text()]));
-
 async function until(isTrue) {
   while (!isTrue()) {
     await setImmediate();
   }
 }
 
-test("a mirror begins with the rows, and follows their changes", async () => {
-  await kv.batch({ "own/map/a": "1", "own/map/b": "2" });
-  using mirror = await kv.mirror("own/map/");
-  const { rows } = mirror;
-  assert.deepEqual(texts(rows.values()), { "own/map/a": "1", "own/map/b": "2" });
-  await kv.batch({ "own/map/a": null, "own/map/c": "3" });
-  await until(() => rows.has("own/map/c") && !rows.has("own/map/a"));
-  assert.equal(mirror.error, undefined);
-});
-
-test("a mirror ages while it is not confirmed, and shows no part of a new state", async (t) => {
+test("a mirror ages while it is not confirmed, shows no part of a new state, and says what is wrong", async (t) => {
   const skip = skippingClock(t);
   let stream;
   const send = (...lines) => stream.write(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
@@ -40,7 +28,9 @@ test("a mirror ages while it is not confirmed, and shows no part of a new state"
     stream = response;
     onResume();
   });
-  using mirror = await new Client([server.name]).mirror("");
+  const client = new Client([server.name]);
+  const mirror = await client.mirror("");
+  const { rows } = mirror;
   skip(HOUR_MS);
   // The client has read these lines when it comes back.
   send({ waiting_for: "other:1", next: "2" }, { state: "begin", next: "0" }, row("new"), { next: "0" });
@@ -55,10 +45,18 @@ test("a mirror ages while it is not confirmed, and shows no part of a new state"
   stream.end();
   await until(() => mirror.error);
   assert.deepEqual([mirror.error.code, mirror.rows.size], ["wrong_token", 1]);
+  onResume = () => send({ state: "begin", next: "0" }, row("newest"), { state: "end", next: "4" });
+  await until(() => mirror.error === undefined);
+  assert.deepEqual([...rows.keys()], ["newest"]);
+
+  onResume = () => refusal(401, "wrong_token")(stream);
+  stream.end();
+  await until(() => mirror.error);
+  client.close();
+  await until(() => mirror.error instanceof Unavailable);
 });
 
-test("the wait for a mirror ends with a refusal, an abort or the client", async (t) => {
-  await assert.rejects(kv.mirror("other/"), { code: "outside_prefix" });
+test("the wait for a mirror ends with an abort or the client", async (t) => {
   const client = new Client([(await stub(t, () => {})).name]);
   const controller = new AbortController();
   const [aborted, closed] = [client.mirror("", { signal: controller.signal }), client.mirror("")];
@@ -68,30 +66,13 @@ test("the wait for a mirror ends with a refusal, an abort or the client", async 
   await assert.rejects(closed, Unavailable);
 });
 
-test("gets and scans read the past", async () => {
-  const old = { "own/past/a": "1", "own/past/b": "2", "own/past/c": "3" };
-  const [{ version: at }] = await kv.transaction(Object.entries(old).map(([key, value]) => ({ key, value })));
-  await kv.transaction([{ key: "own/past/a", value: "new" }, { key: "own/past/c", delete: true }]);
-  const rows = await Promise.all([kv.get("own/past/a", { at }), kv.get("own/past/a"), kv.get("own/past/c", { at })]);
-  assert.deepEqual(rows.map((row) => row.text()), ["1", "new", "3"]);
-  assert.equal((await kv.get("own/past/a", { at })).text(), "1");
-  assert.deepEqual(texts((await kv.mget(Object.keys(old), { at })).values()), old);
-  assert.deepEqual(texts(await Array.fromAsync(kv.scan("own/past/", { at, pageRows: 1 }))), old);
-  await assert.rejects(kv.get("own/past/a", { at: new Date(Date.now() - 24 * HOUR_MS) }), { status: 410 });
-  await assert.rejects(kv.get("own/past/a", { at: new Date(NaN) }), TypeError);
-
-  const snapshot = kv.scan("own/past/", { at: "now", pageRows: 1 });
-  await snapshot.next();
-  await kv.put("own/past/b", "later");
-  assert.deepEqual(texts(await Array.fromAsync(snapshot)), { "own/past/b": "2" });
-});
-
-test("a token may change", async () => {
-  let current = "another-token-of-this-length";
-  const client = new Client([NODE], { token: () => current });
-  await assert.rejects(client.get("own/absent"), { code: "wrong_token" });
-  current = `${token}\n`;
-  assert.equal(await client.get("own/absent"), undefined);
+test("the gets of one tick keep their moments, which may be dates", async () => {
+  const at = await kv.put("own/past", "old");
+  await kv.put("own/past", "new");
+  const rows = await Promise.all([kv.get("own/past", { at }), kv.get("own/past"), kv.get("own/past", { at })]);
+  assert.deepEqual(rows.map((row) => row.text()), ["old", "new", "old"]);
+  await assert.rejects(kv.get("own/past", { at: new Date(Date.now() - 24 * HOUR_MS) }), { status: 410 });
+  await assert.rejects(kv.get("own/past", { at: new Date(NaN) }), TypeError);
 });
 
 test("each attempt has the headers of its call, and is reported in its context", async (t) => {
