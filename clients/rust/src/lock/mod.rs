@@ -63,7 +63,7 @@ impl Client {
 }
 
 fn process_name() -> String {
-    format!("pid:{}", std::process::id())
+    format!("{}:{}", gethostname::gethostname().display(), std::process::id())
 }
 
 fn holder_name(value: &str) -> &str {
