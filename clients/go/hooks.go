@@ -19,16 +19,19 @@ type Attempt struct {
 	Err error
 }
 
-// With one of these, a program would get encoded values, or break the rules for repeating writes.
+// reservedHeaders are those that Config.Header must not set. With Accept-Encoding, a proxy may compress a value, which
+// the client does not undo. The other two decide whether a write can be repeated safely. Host, Content-Length and
+// Transfer-Encoding need no check, because package http writes its own.
 var reservedHeaders = []string{"Accept-Encoding", "Idempotency-Key", "X-KV-Until"}
 
-// header returns what an attempt sends besides the headers of its request.
+// header returns what an attempt sends besides the headers of its request. The client's own Accept and token replace
+// those from Config.Header.
 func (c *Config) header(ctx context.Context) (http.Header, *Error) {
 	header := http.Header{}
 	if c.Header != nil {
 		c.Header(ctx, header)
 		for _, name := range reservedHeaders {
-			if header.Get(name) != "" {
+			if len(header.Values(name)) > 0 {
 				return nil, &Error{Kind: ErrInvalid, Message: "only the client may set the header " + name}
 			}
 		}

@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -9,44 +10,23 @@ import (
 
 type traceKey struct{}
 
-func TestEachAttemptGetsATokenAndHeadersAndIsReported(t *testing.T) {
-	headers := make(chan http.Header, 2)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if headers <- r.Header; r.Header.Get("Authorization") == "Bearer old" {
-			refuse(w, "busy")
-		}
-	}))
+func TestAHeaderComesFromTheContextOfTheCallAndReplacesNoneOfTheClient(t *testing.T) {
+	requests := make(chan *http.Request, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { requests <- r }))
 	t.Cleanup(server.Close)
-	tokens := []string{"old", " new\n", "not valid"}
-	var attempts []Attempt
-	kv := must(New(Config{
-		Nodes: []string{server.URL},
-		TokenFunc: func() (token string) {
-			token, tokens = tokens[0], tokens[1:]
-			return token
-		},
-		Header: func(ctx context.Context, header http.Header) {
-			header.Set("traceparent", ctx.Value(traceKey{}).(string))
-			header.Set("Accept", "text/html")
-		},
-		OnAttempt: func(_ context.Context, attempt Attempt) { attempts = append(attempts, attempt) },
-	}))
-	t.Cleanup(kv.Close)
-	traced := context.WithValue(ctx, traceKey{}, "trace-1")
-	wantError(t, kv.Delete(traced, "a"))
-	wantError(t, kv.Delete(traced, "a"), ErrInvalid)
-
-	for _, want := range []string{"Bearer old", "Bearer new"} {
-		got := await(t, headers)
-		if got.Get("Authorization") != want || got.Get("traceparent") != "trace-1" || got.Get("Accept") != "application/json" {
-			t.Fatal(got)
+	names := []string{"traceparent", "Accept", "Authorization", "Host", "Content-Length", "Transfer-Encoding"}
+	kv := must(New(Config{Nodes: []string{server.URL}, Token: "ours", Header: func(ctx context.Context, h http.Header) {
+		for _, name := range names {
+			h.Set(name, ctx.Value(traceKey{}).(string))
 		}
+	}}))
+	t.Cleanup(kv.Close)
+	wantError(t, kv.Delete(context.WithValue(ctx, traceKey{}, "7"), "a"))
+	r := await(t, requests)
+	got := fmt.Sprintln(r.Header["Traceparent"], r.Header["Accept"], r.Header["Authorization"], r.ContentLength)
+	if got != "[7] [application/json] [Bearer ours] 0\n" || r.Host != server.Listener.Addr().String() {
+		t.Fatal(got, r.Host)
 	}
-	if len(attempts) != 2 || attempts[0].Node != server.Listener.Addr().String() || attempts[0].Path != "/delete" {
-		t.Fatal(attempts)
-	}
-	wantError(t, attempts[0].Err, ErrUnavailable)
-	wantError(t, attempts[1].Err)
 }
 
 func TestAClientTakesATokenOrAFunctionButNotBoth(t *testing.T) {

@@ -10,7 +10,9 @@ use crate::Error;
 use crate::node::{Node, Reply};
 use crate::request::Request;
 
-/// With one of these, a program would get encoded values, or break the framing or the rules for repeating writes.
+/// The headers that `headers_fn` must not return. With `accept-encoding`, a proxy may compress a value, which the
+/// client does not undo. `content-length` and `transfer-encoding` say where a request ends. `idempotency-key` and
+/// `x-kv-until` decide whether a write can be repeated safely.
 const RESERVED_HEADERS: [&str; 5] =
     ["accept-encoding", "content-length", "idempotency-key", "transfer-encoding", "x-kv-until"];
 
@@ -46,7 +48,8 @@ pub(crate) struct Hooks {
 }
 
 impl Hooks {
-    /// Returns what an attempt sends besides the headers of its request.
+    /// Returns what an attempt sends besides the headers of its request. The client's own `accept` and token replace
+    /// those from `headers_fn`.
     pub(crate) fn headers(&self) -> Result<HeaderMap, Error> {
         let mut headers = HeaderMap::new();
         for (name, value) in self.headers.iter().flat_map(|extra| extra()) {
