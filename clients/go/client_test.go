@@ -211,3 +211,11 @@ func TestWrongArgumentsSendNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestASnapshotNeedsAMoment(t *testing.T) {
+	wantError(t, errorOf(clientOf(t, realNode(t)).At("").Get(ctx, "a")), ErrInvalid)
+}
+
+func TestABatchCannotRequireAValue(t *testing.T) {
+	wantError(t, clientOf(t, realNode(t)).Batch(ctx, []Item{DeleteItem("a", IfValue(""))}), ErrInvalid)
+}

@@ -3,20 +3,23 @@ package kvstore
 // This file makes calls for tests/cluster/clients/drivers.py. A request is a line of JSON, and so is its reply.
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"iter"
+	"net/http"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 )
 
 type object = map[string]any
 
-// A driver has the clients and iterators, which requests name by their index.
+// A driver has the clients, iterators, leases and mirrors, which requests name by their index.
 type driver struct {
 	mu      sync.Mutex
 	objects []any
@@ -31,7 +34,9 @@ type driverRequest struct {
 // driverOptions are those of any call, or the fields of an item.
 type driverOptions struct {
 	Token, Consistency, Condition, IdempotencyKey, TTL string
-	Key, Start, End, After                             string
+	IfValue                                            *string
+	GuardOf                                            *int
+	Key, Start, End, After, At, Hooks                  string
 	TimeoutMs, RetryForMs                              *float64
 	Ends, Min, Max                                     *int64
 	By                                                 *driverInteger
@@ -95,6 +100,13 @@ func (d *driver) add(value any) int {
 	return len(d.objects) - 1
 }
 
+func (d *driver) addResult(value any, err error) (any, error) {
+	if err != nil {
+		return nil, err
+	}
+	return d.add(value), nil
+}
+
 func (d *driver) all() []any {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -109,8 +121,14 @@ func (d *driver) serve(r driverRequest) (any, error) {
 		d.awaitProbes()
 		skip(milliseconds(decode[float64](r.Args[0])))
 		return nil, nil
-	case "next":
-		return d.all()[r.Object].(func() (any, error))()
+	}
+	switch target := d.all()[r.Object].(type) {
+	case func() (any, error):
+		return target()
+	case *Lease:
+		return callLease(target, r.Method)
+	case *Mirror:
+		return callMirror(target, r.Method), nil
 	}
 	kv, options := d.all()[r.Object].(*Client), decode[driverOptions](r.Args[len(r.Args)-1])
 	result, err := d.call(kv, r.Method, r.Args, options)
@@ -126,11 +144,34 @@ func (d *driver) open(nodes []string, o driverOptions) (any, error) {
 		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 		config.TLS.RootCAs.AppendCertsFromPEM([]byte(o.TLS.CA))
 	}
+	if o.Hooks != "" {
+		addHooks(&config, o.Hooks)
+	}
 	kv, err := New(config)
 	if err != nil {
 		return nil, err
 	}
 	return d.add(o.configure(kv)), nil
+}
+
+// addHooks sets the functions that hooks.py describes. They fail by returning a text that no header can have.
+func addHooks(config *Config, folder string) {
+	read := func(name string) string {
+		if os.Remove(filepath.Join(folder, name+".fails")) == nil {
+			return "two\nlines"
+		}
+		return string(must(os.ReadFile(filepath.Join(folder, name))))
+	}
+	config.TokenFunc = func() string { return read("token") }
+	config.Header = func(_ context.Context, header http.Header) { header.Set("traceparent", read("traceparent")) }
+	attempts := must(os.OpenFile(filepath.Join(folder, "attempts"), os.O_WRONLY|os.O_APPEND, 0))
+	config.OnAttempt = func(_ context.Context, a Attempt) {
+		var name any
+		if a.Err != nil {
+			name = encodeError(a.Err)["error"]
+		}
+		must(0, json.NewEncoder(attempts).Encode([]any{a.Node, a.Path, a.Duration.Seconds(), name}))
+	}
 }
 
 func (d *driver) awaitProbes() {
@@ -147,17 +188,18 @@ func (d *driver) awaitProbes() {
 
 func (d *driver) call(kv *Client, method string, args []json.RawMessage, o driverOptions) (any, error) {
 	key := func() string { return decode[string](args[0]) }
+	duration := func(index int) time.Duration { return must(time.ParseDuration(decode[string](args[index]))) }
+	get, mget, scan := kv.Get, kv.MGet, kv.Scan
+	if past := kv.At(o.At); o.At != "" {
+		get, mget, scan = past.Get, past.MGet, past.Scan
+	}
 	switch method {
 	case "get":
-		row, err := kv.Get(ctx, key())
+		row, err := get(ctx, key())
 		return encodeRow(row), err
 	case "mget":
-		rows, err := kv.MGet(ctx, decode[[]string](args[0])...)
-		encoded := object{}
-		for key, row := range rows {
-			encoded[key] = encodeRow(row)
-		}
-		return encoded, err
+		rows, err := mget(ctx, decode[[]string](args[0])...)
+		return encodeRows(rows), err
 	case "put":
 		return kv.Put(ctx, key(), decode[driverBytes](args[1]), o.options()...)
 	case "delete":
@@ -165,7 +207,7 @@ func (d *driver) call(kv *Client, method string, args []json.RawMessage, o drive
 	case "incr":
 		return kv.Incr(ctx, key(), int64(*o.By), o.options()...)
 	case "expire":
-		return kv.Expire(ctx, key(), must(time.ParseDuration(decode[string](args[1]))), o.options()...)
+		return kv.Expire(ctx, key(), duration(1), o.options()...)
 	case "batch":
 		var items []Item
 		for key, value := range decode[map[string]*driverBytes](args[0]) {
@@ -175,15 +217,29 @@ func (d *driver) call(kv *Client, method string, args []json.RawMessage, o drive
 	case "transaction":
 		var items []Item
 		for _, fields := range decode[[]driverOptions](args[0]) {
-			items = append(items, fields.item())
+			if fields.GuardOf != nil {
+				items = append(items, d.all()[*fields.GuardOf].(*Lease).Guard())
+			} else {
+				items = append(items, fields.item())
+			}
 		}
 		results, err := kv.TransactionWith(ctx, items, o.options()...)
 		return encodeResults(results), err
 	case "scan":
 		keys := Range{key(), o.Start, o.End, o.After, o.Reverse, o.Limit, o.PageRows}
-		return d.add(stepper(kv.Scan(ctx, keys), encodeRow)), nil
+		return d.add(stepper(scan(ctx, keys), encodeRow)), nil
 	case "watch":
 		return d.add(stepper(kv.Watch(ctx, WatchOptions{Prefix: key()}), encodeEvent)), nil
+	case "mirror":
+		return d.addResult(kv.Mirror(ctx, key()))
+	case "lock":
+		return d.addResult(kv.Lock(ctx, key(), duration(1)))
+	case "tryLock":
+		return d.addResult(kv.TryLock(ctx, key(), duration(1)))
+	case "campaign":
+		return d.addResult(kv.Campaign(ctx, key(), decode[string](args[1]), duration(2)))
+	case "leader":
+		return kv.Leader(ctx, key())
 	case "withOptions":
 		return d.add(o.configure(kv)), nil
 	case "setNodes":
@@ -191,6 +247,31 @@ func (d *driver) call(kv *Client, method string, args []json.RawMessage, o drive
 	case "close":
 		kv.Close()
 		return nil, nil
+	}
+	panic("unknown method: " + method)
+}
+
+func callLease(lease *Lease, method string) (any, error) {
+	switch method {
+	case "token":
+		return lease.Token(), nil
+	case "isHeld":
+		return lease.Context().Err() == nil, nil
+	case "release":
+		return nil, lease.Release(ctx)
+	}
+	panic("unknown method: " + method)
+}
+
+func callMirror(mirror *Mirror, method string) any {
+	switch method {
+	case "rows":
+		return encodeRows(mirror.Rows())
+	case "ageMs":
+		return mirror.Age().Seconds() * 1000
+	case "stop":
+		mirror.Close()
+		return nil
 	}
 	panic("unknown method: " + method)
 }
@@ -235,6 +316,9 @@ func (o driverOptions) options() (options []Option) {
 	if o.Condition != "" {
 		options = append(options, If(Condition(o.Condition)))
 	}
+	if o.IfValue != nil {
+		options = append(options, IfValue(*o.IfValue))
+	}
 	if o.IdempotencyKey != "" {
 		options = append(options, IdempotencyKey(o.IdempotencyKey))
 	}
@@ -273,6 +357,14 @@ func encodeRow(row Row) object {
 	return object{"$row": []any{row.Key, hex.EncodeToString(row.Value), row.Version, ttl}}
 }
 
+func encodeRows(rows map[string]Row) object {
+	encoded := object{}
+	for key, row := range rows {
+		encoded[key] = encodeRow(row)
+	}
+	return encoded
+}
+
 func encodeResults(results []Result) []object {
 	encoded := []object{}
 	for _, result := range results {
@@ -296,6 +388,9 @@ func encodeEvent(event Event) object {
 }
 
 func encodeError(err error) object {
+	if errors.Is(err, ErrLeaseLost) {
+		return object{"error": "LeaseLost", "message": err.Error()}
+	}
 	var details *Error
 	if !errors.As(err, &details) {
 		panic(err)

@@ -62,30 +62,6 @@ func TestTheScheduleIsThatOfTheCommand(t *testing.T) {
 	}
 }
 
-func TestHoldersTakeTurnsAndTheirTokensIncrease(t *testing.T) {
-	kv, key := clientOf(t, realNode(t)), newKey(t)
-	var holders atomic.Int32
-	var lastToken atomic.Value
-	lastToken.Store("")
-	var group sync.WaitGroup
-	for range 12 {
-		group.Add(1)
-		go func() {
-			defer group.Done()
-			lease := must(kv.Lock(ctx, key, time.Hour))
-			if holders.Add(1) != 1 || lease.Token() <= lastToken.Swap(lease.Token()).(string) {
-				t.Error("the holders overlap, or a token has not increased")
-			}
-			if version := must(kv.Get(ctx, key)).Version; version != lease.Token() {
-				t.Errorf("the key has version %s, not %s", version, lease.Token())
-			}
-			holders.Add(-1)
-			must(0, lease.Release(ctx))
-		}()
-	}
-	group.Wait()
-}
-
 func TestCandidatesWithOneNameAreToldApart(t *testing.T) {
 	kv, key := clientOf(t, realNode(t)), newKey(t)
 	waiting, cancel := context.WithCancel(ctx)
@@ -102,46 +78,6 @@ func TestCandidatesWithOneNameAreToldApart(t *testing.T) {
 	wantEnd(t, lease, context.Canceled)
 	kv.Close()
 	wantEnd(t, next, ErrClosed)
-}
-
-func TestAGuardHoldsForOneWholeTerm(t *testing.T) {
-	kv := clientOf(t, realNode(t))
-	renewing := busy
-	renewing.renewAfter = 50 * time.Millisecond
-	lease, key := hold(t, kv, renewing)
-	write := func(l *Lease) error { return errorOf(kv.Transaction(ctx, l.Guard(), IncrItem(key+"/count", 1))) }
-	eventually(t, func() bool { return must(kv.Get(ctx, key)).Version != lease.Token() })
-	wantError(t, write(lease))
-	wantError(t, lease.Release(ctx))
-	wantError(t, write(lease), ErrConditionFailed)
-
-	first := must(kv.Lock(ctx, key, time.Hour))
-	wantError(t, first.Release(ctx))
-	second := must(kv.Lock(ctx, key, time.Hour))
-	wantError(t, write(first), ErrConditionFailed)
-	wantError(t, write(second))
-	wantError(t, errorOf(kv.Transaction(ctx, DeleteItem(key+"/count", IfValue("1")))), ErrConditionFailed)
-	wantError(t, errorOf(kv.Transaction(ctx, DeleteItem(key+"/count", IfValue("2")))))
-	wantError(t, kv.Batch(ctx, []Item{DeleteItem(key, IfValue(""))}), ErrInvalid)
-}
-
-func TestAWaiterGetsTheLockOfAHolderThatHasDied(t *testing.T) {
-	kv, key := clientOf(t, realNode(t)), newKey(t)
-	must(kv.Put(ctx, key, []byte("dead"), TTL(300*time.Millisecond)))
-	wantError(t, must(kv.Lock(ctx, key, time.Hour)).Release(ctx))
-}
-
-func TestLostAnswersNeitherLockOutTheHolderNorFailItsRelease(t *testing.T) {
-	kv := clientOfProxy(t, func(number int32, w http.ResponseWriter, r *http.Request, node http.Handler) {
-		if number == 1 || number == 3 {
-			loseAnswer(w, r, node)
-		} else {
-			node.ServeHTTP(w, r)
-		}
-	})
-	key := newKey(t)
-	wantError(t, must(kv.TryLock(ctx, key, time.Hour)).Release(ctx))
-	wantError(t, errorOf(kv.Get(ctx, key)), ErrNotFound)
 }
 
 func TestALateGrantIsNotUsed(t *testing.T) {
@@ -194,17 +130,6 @@ func TestALeaseWaitsInNoQueue(t *testing.T) {
 	lease := must(kv.Lock(ctx, newKey(t), time.Hour))
 	occupy(t, kv, arrived)
 	wantError(t, lease.Release(ctx))
-}
-
-func TestALeaseEndsWhenSomebodyElseWritesItsKey(t *testing.T) {
-	kv := clientOf(t, realNode(t))
-	lease, key := hold(t, kv, busy)
-	must(kv.Put(ctx, key, []byte("theirs"), If(Any)))
-	wantEnd(t, lease, ErrLeaseLost)
-	wantError(t, lease.Release(ctx), ErrLeaseLost)
-	if value := must(kv.Get(ctx, key)).Value; string(value) != "theirs" {
-		t.Fatalf("the key holds %q", value)
-	}
 }
 
 func TestALeaseEndsWhileItsRenewalHasNoAnswer(t *testing.T) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -180,6 +180,8 @@ async fn wrong_arguments_are_errors() -> TestResult {
         kv.batch([Item::get("a")]).await.err(),
         kv.batch([Item::incr("a", 1)]).await.err(),
         kv.batch([Item::delete("a").condition(Condition::Present)]).await.err(),
+        kv.batch([Item::delete("a").if_value("")]).await.err(),
+        kv.at("").get("a").await.err(),
         kv.with_timeout(Duration::ZERO).delete("a").await.err(),
         Client::new([""; 0]).err(),
         Client::builder([&address]).timeout(Duration::ZERO).build().err(),
@@ -207,31 +209,19 @@ async fn answer(listener: &TcpListener, status_and_fields: &str) -> TestResult<S
 }
 
 #[tokio::test]
-async fn each_attempt_gets_a_token_and_headers_and_is_reported() -> TestResult {
+async fn an_extra_header_does_not_replace_accept_and_a_dropped_attempt_is_reported() -> TestResult {
     let (listener, address) = listen().await?;
-    let tokens = Mutex::new(vec!["not valid", "last", " new\n", "old"]);
     let (reporter, reports) = mpsc::channel();
     let kv = Client::builder([&address])
-        .token_fn(move || tokens.lock().unwrap().pop().unwrap().to_owned())
-        .headers_fn(|| [("traceparent".into(), "trace-1".into()), ("accept".into(), "text/html".into())])
-        .on_attempt(move |attempt| {
-            reporter.send((format!("{}{}", attempt.node, attempt.path), attempt.error.cloned())).unwrap();
-        })
+        .headers_fn(|| [("accept".into(), "text/html".into())])
+        .on_attempt(move |attempt| reporter.send(attempt.error.cloned()).unwrap())
         .build()?;
     let write = tokio::spawn(kv.delete("a").into_future());
-    for (status, token) in [("429 Too Many Requests", "old"), ("200 OK", "new")] {
-        let head = answer(&listener, status).await?;
-        assert!(head.contains(&format!("authorization: Bearer {token}\r\n")), "{head}");
-        assert!(head.contains("traceparent: trace-1\r\n") && !head.contains("text/html"), "{head}");
-    }
+    assert!(!answer(&listener, "200 OK").await?.contains("text/html"));
     write.await??;
     assert!(kv.delete("a").into_future().now_or_never().is_none());
-    assert!(matches!(kv.delete("a").await, Err(Error::InvalidArgument { .. })));
-
-    let (targets, errors): (Vec<_>, Vec<_>) = reports.try_iter().unzip();
-    assert_eq!(targets, vec![format!("{address}/delete"); 3]);
-    assert!(matches!(errors[..2], [Some(Error::Unavailable { .. }), None]));
-    assert_eq!(errors[2].as_ref().and_then(Error::code), Some("cancelled"));
+    let errors: Vec<Error> = reports.try_iter().flatten().collect();
+    assert!(errors.iter().map(Error::code).eq([Some("cancelled")]));
     Ok(())
 }
 
@@ -246,29 +236,25 @@ async fn an_extra_header_cannot_break_a_request() -> TestResult {
 }
 
 #[tokio::test]
-async fn each_read_of_a_snapshot_names_its_moment() -> TestResult {
+async fn a_mirror_says_what_is_wrong_until_it_is_current_or_closed() -> TestResult {
+    const STATE: &[u8] =
+        b"HTTP/1.1 200 OK\r\n\r\n{\"state\":\"begin\"}\n{\"key\":\"a\",\"value\":\"\",\"version\":\"1\"}\n\
+        {\"state\":\"end\",\"next\":\"1\"}\n";
     let (listener, address) = listen().await?;
     let kv = Client::new([address])?;
-    assert!(matches!(kv.at("").get("a").await, Err(Error::InvalidArgument { .. })));
-    let past = kv.at("-10m");
-    let reads = tokio::spawn(async move {
-        past.get("a").await?;
-        past.scan("").stream().try_next().await?;
-        kv.get("a").await
-    });
-    for is_past in [true, true, false] {
-        assert_eq!(answer(&listener, "200 OK\r\nX-KV-Version: 1").await?.contains("?at=-10m&"), is_past);
-    }
-    reads.await??;
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_mirror_fails_if_its_watch_is_refused() -> TestResult {
-    let (listener, address) = listen().await?;
-    let kv = Client::new([address])?;
-    let mirror = tokio::spawn(async move { kv.mirror("").await });
+    let clone = kv.clone();
+    let opening = tokio::spawn(async move { clone.mirror("").await });
+    receive(&listener).await?.write_all(STATE).await?;
+    let mirror = opening.await??;
     answer(&listener, "403 Forbidden").await?;
-    assert!(matches!(mirror.await?, Err(Error::Refused { status: 403, .. })));
+    let mut next_watch = receive(&listener).await?;
+    assert!(matches!(mirror.error(), Some(Error::Refused { status: 403, .. })));
+    next_watch.write_all(STATE).await?;
+    drop(next_watch);
+    let mut last_watch = receive(&listener).await?;
+    assert!(mirror.error().is_none());
+    kv.close();
+    assert!(last_watch.read_u8().await.is_err());
+    assert!(mirror.error().is_some() && mirror.get("a").is_some());
     Ok(())
 }

@@ -1,4 +1,4 @@
-"""Tests the calls of Client and AsyncClient that the shared scenarios lack, on the node in NODE, which has history."""
+"""Tests what the shared scenarios lack of Client and AsyncClient, on the node in NODE."""
 
 import asyncio
 import os
@@ -8,11 +8,9 @@ import socket
 import threading
 import time
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from email.utils import formatdate
 from itertools import count
-from queue import SimpleQueue
 from unittest import mock
 
 from kvstore import AsyncClient, Client, ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome
@@ -20,7 +18,7 @@ from kvstore._asyncio_runtime import AsyncioRuntime
 from kvstore._node import OVERDUE_SECONDS
 from kvstore._queues import REQUESTS_PER_KEY
 from python_clients import AsyncioClient, PythonClient
-from servers import Relay, down, running, silent, stub, stubs
+from servers import down, silent, stub, stubs
 
 NODE = os.environ["NODE"]
 TOKEN = os.environ["CLIENT_TOKEN"]
@@ -86,23 +84,6 @@ class BothClients:
             self.assertEqual((row.value, row.version, row.ttl > 3000), (value, version, True))
             self.assertRaises(ConditionFailed, self.kv.put, key, value, "absent")
 
-    def test_reads_of_the_past_show_one_moment(self):
-        keys = [f"{self.key}/{number}" for number in range(3)]
-        version = self.kv.transaction(*[{"key": key, "value": "old"} for key in keys])[0]["version"]
-        rows = self.kv.scan(f"{self.key}/", page_rows=1, at="now")
-        first = next(rows)
-        self.kv.batch(dict.fromkeys(keys, "new"))
-        self.assertEqual([row.value for row in [first, *rows]], [b"old"] * 3)
-        self.assertEqual(self.kv.get(keys[0], at=version).value, b"old")
-        self.assertEqual([row.value for row in self.kv.mget(keys, at=version).values()], [b"old"] * 3)
-
-    def test_each_attempt_asks_for_the_token(self):
-        tokens = iter([TOKEN, "another-token-of-this-length", "two\nlines"])
-        kv = self.Client([NODE], lambda: next(tokens))
-        self.assertIsNone(kv.get(self.key))
-        self.assertRaisesRegex(Error, "401", kv.get, self.key)
-        self.assertRaisesRegex(Error, "printable ASCII", kv.get, self.key)
-
     def test_a_token_that_fails_hides_no_unknown_outcome(self):
         def token():
             if server.calls:
@@ -112,19 +93,6 @@ class BothClients:
         with stub(None) as server:
             server.usual_answer = (200, "1", ("Date", formatdate(usegmt=True)))
             self.assertRaises(UnknownOutcome, self.Client([server.name], token).incr, "a")
-
-    def test_a_lease_outlasts_a_token_that_fails_once(self):
-        failures = []
-
-        def token():
-            if failures:
-                raise failures.pop()
-            return TOKEN
-
-        with self.Client([NODE], token).lock(self.key, 2 * TTL) as lease:
-            failures.append(OSError("no token"))
-            wait_until(lambda: not lease.is_held or (not failures and self.kv.get(self.key).version != lease.token))
-            self.assertTrue(lease.is_held)
 
     def test_an_item_can_require_the_bytes_that_were_read(self):
         self.kv.put(self.key, "é")
@@ -144,100 +112,24 @@ class BothClients:
         for wrong in [{"a": "b\r\nc: d"}, {"a b": "c"}, {"Content-Length": "0"}, {"idempotency-key": "a"}]:
             self.assertRaises(ValueError, self.Client, [NODE], headers=wrong)
 
-    def test_each_attempt_is_reported(self):
-        attempts = []
-        with down() as address, stub(VALUE) as server, mock.patch("random.shuffle"):
-            self.Client([address, server.name], on_attempt=attempts.append).get("a")
-        reported = [(attempt.node, attempt.path, type(attempt.error)) for attempt in attempts]
-        self.assertEqual(reported, [(address, "/get", Unavailable), (server.name, "/get", type(None))])
+    def test_a_callback_that_fails_hides_no_result(self):
         with self.assertLogs("kvstore", "ERROR"):
             self.assertEqual(self.Client([NODE], TOKEN, on_attempt=lambda _: 1 / 0).incr(self.key), 1)
 
-    def test_a_map_follows_the_changes(self):
-        old, new = f"{self.key}/old", f"{self.key}/new"
-        self.kv.put(old, b"\xff")
-        with self.kv.live_map(f"{self.key}/") as values:
-            self.assertEqual(dict(values), {old: b"\xff"})
-            self.kv.batch({old: None, new: "text"})
-            wait_until(lambda: dict(values.items()) == {new: b"text"})
-
-    def test_a_map_ages_until_a_new_state_is_complete(self):
-        def state(key):
-            return f'{{"state":"begin","next":"0"}}\n{{"key":"{key}","value":""}}\n'
-
-        end = '{"state":"end","next":"a"}\n'
-        with stub((200, state("first") + end), (200, state("partial"))) as server, self.assertLogs("kvstore"):
-            server.usual_answer = (401, '{"error":"wrong_token"}')
-            with self.Client([server.name]).live_map("") as values:
-                confirmed_before = time.monotonic()
-                wait_until(lambda: len(server.calls) > 2)
-                self.assertEqual(list(values), ["first"])
-                self.assertLessEqual(time.monotonic() - confirmed_before, values.age)
-                server.answers = [(200, state("second") + end)]
-                wait_until(lambda: list(values) == ["second"])
-
     def test_a_map_without_values_is_an_error(self):
-        with self.assertRaisesRegex(Error, "401"), self.Client([NODE]).live_map(""):
-            self.fail()
         with down() as address, self.assertRaises(Unavailable):
             kv = self.Client([address], timeout=0.1, retry_for=0)
             with kv.live_map(""):
                 self.fail()
 
-    def test_holders_take_turns_and_have_growing_tokens(self):
-        tokens = []
-
-        def hold(_):
-            with self.kv.lock(self.key, 60) as lease:
-                tokens.append(lease.token)
-                self.assertEqual(self.kv.incr(f"{self.key}/holders"), 1)
-                self.kv.transaction(lease.guard, {"key": f"{self.key}/holders", "by": -1})
-
-        with ThreadPoolExecutor(4) as pool:
-            list(pool.map(hold, range(12)))
-        self.assertEqual(tokens, sorted(set(tokens)))
-        self.assertIsNone(self.kv.get(self.key))
-
-    def test_a_lock_has_a_name_and_a_limited_wait(self):
-        self.assertIsNone(self.kv.leader(self.key))
-        with self.kv.lock(self.key, 60, name="a b") as lease:
-            self.assertEqual(self.kv.leader(self.key), "a b")
-            for wait in [0, 0.2]:
-                with self.assertRaises(ConditionFailed), self.kv.lock(self.key, 60, name="a b", wait=wait):
-                    self.fail()
+    def test_a_lock_has_a_limited_wait_and_a_shortest_lease(self):
+        with self.kv.lock(self.key, 60) as lease:
+            with self.assertRaises(ConditionFailed), self.kv.lock(self.key, 60, wait=0.2):
+                self.fail()
             self.assertTrue(lease.is_held)
         self.assertFalse(lease.is_held)
         with self.assertRaises(ValueError), self.kv.lock(self.key, 1):
             self.fail()
-
-    def test_a_guard_holds_for_its_whole_term_and_no_later_one(self):
-        with self.kv.lock(self.key, TTL) as lease:
-            wait_until(lambda: self.kv.get(self.key).version != lease.token)
-            self.kv.transaction(lease.guard, {"key": f"{self.key}/result", "value": ""})
-        with self.kv.lock(self.key, TTL), self.assertRaises(ConditionFailed):
-            self.kv.transaction(lease.guard, {"key": f"{self.key}/result", "value": ""})
-
-    def test_a_lock_survives_writes_with_an_unknown_outcome(self):
-        attempts = SimpleQueue()
-        with running(Relay(NODE)) as relay:
-            kv = self.Client([relay.name], TOKEN, retry_for=0, on_attempt=attempts.put)
-            relay.answers_to_lose = 1
-            with kv.lock(self.key, TTL) as lease:
-                relay.answers_to_lose = 1
-                puts = (type(attempt.error) for attempt in iter(attempts.get, None) if attempt.path == "/put")
-                acquisition, renewal = [UnknownOutcome, type(None)], [UnknownOutcome, ConditionFailed, type(None)]
-                for outcome in acquisition + renewal:
-                    self.assertIn(outcome, puts)
-                self.assertTrue(lease.is_held)
-                relay.answers_to_lose = 1
-        self.assertIsNone(self.kv.get(self.key))
-
-    def test_a_lock_that_somebody_else_has_written_is_lost_and_left_alone(self):
-        for waits in [False, True]:
-            with self.assertRaises(LeaseLost), self.kv.lock(f"{self.key}/{waits}", TTL) as lease:
-                self.kv.put(f"{self.key}/{waits}", "other", "any")
-                wait_until(lambda: not (waits and lease.is_held))  # noqa: B023
-            self.assertEqual(self.kv.leader(f"{self.key}/{waits}"), "other")
 
     def test_a_lease_is_lost_for_good_after_a_suspend(self):
         with self.assertRaises(LeaseLost), self.kv.lock(self.key, 60) as lease:
@@ -250,19 +142,6 @@ class BothClients:
             self.kv.close()
             self.assertFalse(lease.is_held)
         wait_until(lambda: self.kv.get(self.key) is None)
-
-    def test_a_holder_that_locks_in_a_loop_lets_a_waiter_in(self):
-        def wait_for_turn():
-            with self.Client([NODE], TOKEN).lock(self.key, 60):
-                pass
-
-        with ThreadPoolExecutor(1) as pool:
-            with self.kv.lock(self.key, 60):
-                waiter = pool.submit(wait_for_turn)
-            while not waiter.done():
-                with self.kv.lock(self.key, 60):
-                    pass
-            waiter.result()
 
 
 class Blocking(BothClients, unittest.TestCase):

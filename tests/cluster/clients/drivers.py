@@ -5,6 +5,7 @@ import os
 import subprocess
 import threading
 from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import cache, partial
 from itertools import count
 from pathlib import Path
@@ -13,6 +14,7 @@ import kvstore
 
 ERRORS = {"KvError": kvstore.Error, "TypeError": ValueError}
 OPTIONS = {"idempotency_key": "idempotencyKey", "page_rows": "pageRows", "minimum": "min", "maximum": "max"}
+FIELDS = {"if": "condition", "if_value": "ifValue"}
 
 
 class Driver:
@@ -61,13 +63,38 @@ def with_values(results):
     return [{"value": result["row"].value.decode(), **result} if "row" in result else result for result in results]
 
 
+class DrivenLease:
+    def __init__(self, driver, index):
+        self.call = partial(driver.call, index)
+        self.token = self.call("token")
+        self.guard = {"guardOf": index}
+
+    @property
+    def is_held(self):
+        return self.call("isHeld")
+
+
+class DrivenMap:
+    def __init__(self, driver, index):
+        self.call = partial(driver.call, index)
+
+    def items(self):
+        return [(key, row.value) for key, row in self.call("rows").items()]
+
+    @property
+    def age(self):
+        return self.call("ageMs") / 1000
+
+
 class DrivenClient:
     """A client in the driver that `command` starts. Options and results have the names of Node.js."""
 
-    def __init__(self, nodes, token=None, timeout=10, retry_for=30, ca=None):
+    def __init__(self, nodes, token=None, timeout=10, retry_for=30, ca=None, hooks=None):
         options = {"token": token, "timeoutMs": timeout * 1000, "retryForMs": retry_for * 1000}
         if ca:
             options["tls"] = {"ca": Path(ca).read_text()}
+        if hooks:
+            options["hooks"] = str(hooks.folder)
         self.client = driver(self.command).call(0, "open", nodes, options)
 
     def call(self, method, *arguments, **options):
@@ -91,7 +118,7 @@ class DrivenClient:
         return self.call("incr", key, by={"$integer": str(by)}, **options)
 
     def transaction(self, *items, **options):
-        renamed = [{"condition" if name == "if" else name: value for name, value in item.items()} for item in items]
+        renamed = [{FIELDS.get(name, name): value for name, value in item.items()} for item in items]
         return with_values(self.call("transaction", renamed, **options))
 
     def scan(self, prefix, **options):
@@ -100,9 +127,36 @@ class DrivenClient:
     def watch(self, prefix):
         return self.iterate(self.call("watch", prefix))
 
+    @contextmanager
+    def lock(self, key, ttl, name=None, wait=None):
+        """`wait` is None or 0."""
+        if name is None:
+            index = self.call("lock" if wait is None else "tryLock", key, f"{ttl}s")
+        else:
+            index = self.call("campaign", key, name, f"{ttl}s")
+        if index is None:
+            raise kvstore.ConditionFailed("somebody else holds the key")
+        lease = DrivenLease(driver(self.command), index)
+        try:
+            yield lease
+        finally:
+            lease.call("release")
+
+    @contextmanager
+    def live_map(self, prefix):
+        values = DrivenMap(driver(self.command), self.call("mirror", prefix))
+        try:
+            yield values
+        finally:
+            values.call("stop")
+
     def iterate(self, iterator):
         while not (step := driver(self.command).call(iterator, "next"))["done"]:
             yield step["value"]
+
+    @classmethod
+    def pid(cls):
+        return driver(cls.command).process.pid
 
     @classmethod
     def skip(cls, seconds):

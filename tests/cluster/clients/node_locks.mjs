@@ -6,7 +6,7 @@ import http from "node:http";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { Client, ConditionFailed, LeaseLost } from "../../../clients/node/src/index.js";
+import { Client, LeaseLost } from "../../../clients/node/src/index.js";
 import { outcomes, refusal, skippingClock, stub, times } from "./node_stubs.mjs";
 
 const { NODE, CLIENT_TOKEN: token } = process.env;
@@ -26,7 +26,7 @@ async function proxy(t) {
       const { method, headers } = request;
       const forwarded = http.request(`http://${NODE}${request.url}`, { method, headers, agent: false }, (answer) => {
         const deliver = () => answer.pipe(response.writeHead(answer.statusCode, answer.headers));
-        ({ forward: deliver, lose: () => response.destroy(), hold: () => {} })[mode]();
+        ({ forward: deliver, hold: () => {} })[mode]();
         state.emit(path, deliver);
       });
       request.pipe(forwarded.on("error", () => {}));
@@ -48,80 +48,14 @@ async function awaitLine(key, isWanted) {
 const renewalOf = (lease) => awaitLine(lease.guard.key, (line) => line.version !== lease.token);
 const abortOf = async ({ signal }) => signal.aborted || once(signal, "abort");
 
-test("holders follow one another, each with a greater token and its own value", async () => {
-  const leases = [];
-  const work = async () => {
-    const client = new Client([NODE], { token });
-    for (let round = 0; round < 5; round++) {
-      await using lease = await client.lock("own/turns", "1h");
-      assert.ok(leases.every((earlier) => earlier.signal.aborted && earlier.token < lease.token));
-      leases.push(lease);
-      await client.transaction([lease.guard, { key: "own/turns-count", by: 1 }]);
-    }
-  };
-  await Promise.all(times(4, work));
-  assert.equal(new Set(leases.map((lease) => lease.guard.ifValue)).size, 20);
-  assert.equal(await kv.get("own/turns"), undefined);
-});
-
-test("a holder that locks in a loop lets a waiter in", async () => {
-  let lease = await kv.lock("own/loop", "1h");
-  let hasHeld = false;
-  const waiter = new Client([NODE], { token }).lock("own/loop", "1h").then((own) => ((hasHeld = true), own.release()));
-  while (!hasHeld) {
-    await lease.release();
-    lease = await kv.lock("own/loop", "1h");
-  }
-  await Promise.all([lease.release(), waiter]);
-});
-
-test("a guard holds across renewals, and in no later term", async (t) => {
-  const skip = skippingClock(t);
-  const write = (lease) => kv.transaction([lease.guard, { key: "own/guarded", value: "" }]);
-  const first = await kv.campaign("own/leader", "host a", "1h");
-  skip(STEP_MS);
-  await renewalOf(first);
-  await write(first);
-  assert.equal(await kv.leader("own/leader"), "host a");
-  assert.equal(await kv.tryLock("own/leader", "1h"), undefined);
-  await Promise.all([first.release(), first.release()]);
-  assert.equal(await kv.leader("own/leader"), undefined);
-  await using second = await kv.campaign("own/leader", "host a", "1h");
-  await assert.rejects(write(first), ConditionFailed);
-  await write(second);
-});
-
-test("a lock survives an acquisition, a renewal and a release with unknown outcomes", async (t) => {
-  const skip = skippingClock(t);
-  const gateway = await proxy(t);
-  const loseNext = (lost) => {
-    let count = 0;
-    gateway.mode = (path) => (path === lost && count++ === 0 ? "lose" : "forward");
-  };
-  loseNext("/put");
-  const lease = await new Client([gateway.name], { token, retryForMs: 0 }).tryLock("own/unknown", "1h");
-  loseNext("/put");
-  skip(STEP_MS);
-  // The first is applied, the second meets its version, and the third succeeds.
-  for (let puts = 0; puts < 3; puts++) {
-    await once(gateway, "/put");
-  }
-  await kv.transaction([lease.guard]);
-  assert.equal(lease.signal.aborted, false);
-  loseNext("/delete");
-  await lease.release();
-  assert.equal(await kv.get("own/unknown"), undefined);
-});
-
-test("a lease is lost when somebody else writes its key, whose value then stays", async (t) => {
-  const skip = skippingClock(t);
-  const lease = await kv.lock("own/taken", "1h");
-  await kv.put("own/taken", "other");
-  skip(STEP_MS);
-  await abortOf(lease);
-  assert.ok(lease.signal.reason instanceof LeaseLost);
-  await assert.rejects(lease.release(), LeaseLost);
-  assert.equal((await kv.get("own/taken")).text(), "other");
+test("a release frees its timer, and may be repeated", async (t) => {
+  const lease = await kv.lock("own/timer", "1h");
+  const [started, cleared] = ["setTimeout", "clearTimeout"].map((name) => t.mock.method(globalThis, name).mock);
+  await Promise.all([lease.release(), lease.release()]);
+  const timers = started.calls.filter((call) => call.arguments[1] === 3_600_000).map((call) => call.result);
+  assert.equal(timers.length, 1);
+  assert.ok(cleared.calls.some((call) => call.arguments[0] === timers[0]));
+  assert.ok(lease.signal.aborted);
 });
 
 test("a lease that no node renews is lost before it expires, and says why", async (t) => {

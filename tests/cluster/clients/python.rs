@@ -38,12 +38,12 @@ fn the_python_client_takes_pythons_types_signals_and_forks() {
 }
 
 #[test]
-fn both_python_clients_have_locks_maps_snapshots_and_hooks() {
+fn both_python_clients_check_arguments_and_responses_and_end_their_leases() {
     if !has_python() {
         return;
     }
     let dir = scratch();
-    let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN), ("HISTORY", "1h")], &["-cores", "1"]);
+    let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);
     output(script("python3", "both_pythons.py").env("NODE", peer_list(&[node.port]))).exits(0);
 }
 

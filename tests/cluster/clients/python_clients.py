@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import os
 import ssl
 import threading
 import time
@@ -18,15 +19,21 @@ LOOP = asyncio.new_event_loop()
 threading.Thread(target=LOOP.run_forever, daemon=True).start()
 
 
-def trusting(ca):
-    return ca and ssl.create_default_context(cafile=ca)
+def client_options(token=None, ca=None, hooks=None, **options):
+    options |= {"token": token, "tls": ca and ssl.create_default_context(cafile=ca)}
+    if hooks:
+        options["token"] = partial(hooks.read, "token")
+        options["headers"] = lambda: {"traceparent": hooks.read("traceparent")}
+        options["on_attempt"] = hooks.note
+    return options
 
 
 class PythonClient(kvstore.Client):
+    pid = os.getpid
     skip = skipped.append
 
-    def __init__(self, nodes, token=None, ca=None, **options):
-        super().__init__(nodes, token, tls=trusting(ca), **options)
+    def __init__(self, nodes, token=None, **options):
+        super().__init__(nodes, **client_options(token, **options))
 
 
 def in_loop(function, *arguments, **options):
@@ -40,10 +47,11 @@ def in_loop(function, *arguments, **options):
 class AsyncioClient:
     """Makes the calls of all threads in one event loop."""
 
+    pid = os.getpid
     skip = skipped.append
 
-    def __init__(self, nodes, token=None, ca=None, **options):
-        self.client = kvstore.AsyncClient(nodes, token, tls=trusting(ca), **options)
+    def __init__(self, nodes, token=None, **options):
+        self.client = kvstore.AsyncClient(nodes, **client_options(token, **options))
 
     def with_options(self, **options):
         other = object.__new__(AsyncioClient)

@@ -37,6 +37,7 @@ class StubHandler(BaseHTTPRequestHandler):
         path = self.path.partition("?")[0]
         server.requests.append(path)
         server.last_target = self.path
+        server.heads.append(self.headers)
         if path != "/ready":
             server.keys.append((self.headers["Idempotency-Key"], self.headers["X-KV-Until"]))
         server.clients.append(self.client_address)
@@ -82,7 +83,7 @@ def stub(*answers, tls=None):
 
     An answer may be a function of the request's target. For None, it closes the connection. A probe always gets the
     usual answer. The client of each connection that has ended is added to `ended`. `keys` has the Idempotency-Key and
-    the X-KV-Until of each request but the probes.
+    the X-KV-Until of each request but the probes, and `heads` the headers of all.
 
     A request with the word "held" is added to `held`, and waits for the event `release`. So do all requests while the
     server `is_frozen`, which it becomes at the first for whose target and body `freezes_at` is true.
@@ -99,6 +100,7 @@ def stub(*answers, tls=None):
     server.requests = []
     server.clients = []
     server.keys = []
+    server.heads = []
     server.held = SimpleQueue()
     server.ended = SimpleQueue()
     server.release = threading.Event()
@@ -182,6 +184,11 @@ class RelayHandler(BaseRequestHandler):
                     break
                 if source is self.request:
                     is_probe = data.startswith(b"GET /ready")
+                    relay.sent.append(data)
+                elif not is_probe and relay.answers_to_withhold > 0:
+                    relay.answers_to_withhold -= 1
+                    selector.unregister(node)
+                    continue
                 elif not is_probe and relay.answers_to_lose > 0:
                     relay.answers_to_lose -= 1
                     break
@@ -193,7 +200,8 @@ class RelayHandler(BaseRequestHandler):
 class Relay(ThreadingTCPServer):
     """Forwards to a node. Once `boots` has risen, an older connection is reset when it is used, as by a reboot.
 
-    The next `answers_to_lose` answers, except those to probes, are replaced by a reset.
+    The next `answers_to_lose` answers, except those to probes, are replaced by a reset, and the next
+    `answers_to_withhold` by silence. `sent` has the bytes that the clients have sent.
     """
 
     request_queue_size = 64
@@ -203,5 +211,7 @@ class Relay(ThreadingTCPServer):
         self.node = node.split(":")
         self.boots = 0
         self.answers_to_lose = 0
+        self.answers_to_withhold = 0
+        self.sent = []
         self.connections = []
         self.barrier = None

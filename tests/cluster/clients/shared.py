@@ -1,12 +1,13 @@
 """shared.py GROUP NODES LANGUAGE..: runs a group of scenarios with the client of each language.
 
-The nodes offer TLS with the files in the folder CERTIFICATES, and require CLIENT_TOKEN.
+The nodes offer TLS with the files in the scratch folder CERTIFICATES, and require CLIENT_TOKEN.
 """
 
 import os
 import re
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -24,7 +25,8 @@ from unittest import TestCase
 
 import kvstore
 from drivers import GoClient, NodeClient, RustClient
-from kvstore import ConditionFailed, Error, Unavailable, UnknownOutcome, unchanged
+from hooks import Hooks
+from kvstore import ConditionFailed, Error, LeaseLost, Unavailable, UnknownOutcome, unchanged
 from kvstore._cluster import CALLS_PER_HEDGE, HEDGE_BURST, HEDGES_PER_SECOND, RETRIES_PER_SECOND, RETRY_BURST
 from kvstore._node import OVERDUE_SECONDS
 from kvstore._nodes import IDLE_CONNECTIONS_MAX
@@ -67,6 +69,8 @@ REPEATED_WRITES = [
 ]
 # A call that has been held for this long is overdue, even if the client's timers are late.
 SURELY_OVERDUE_SECONDS = 4 * OVERDUE_SECONDS
+# Such a lease is renewed after 4.7 s, and has another 9.3 s for that on a busy machine.
+SHORT_TTL = 20
 raises = TestCase().assertRaises
 
 
@@ -80,6 +84,11 @@ def settled(write, *arguments, **options):
     while True:
         with suppress(UnknownOutcome):
             return write(*arguments, **options)
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.01)
 
 
 def start_all(pool, calls):
@@ -1046,12 +1055,274 @@ def a_callers_own_key_outlasts_its_client(Client, key):
     assert failure.exception.code == "idempotency_key_reused" and kv.get(key).value == b"2"
 
 
+def holders_take_turns_and_have_growing_tokens(Client, key):
+    kv, tokens = Client(NODES, TOKEN), []
+
+    def hold(_):
+        with kv.lock(key, FOR_EVER) as lease:
+            tokens.append(lease.token)
+            assert kv.get(key).version == lease.token
+            assert kv.incr(f"{key}/holders") == 1
+            kv.transaction(lease.guard, {"key": f"{key}/holders", "by": -1})
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(hold, range(12)))
+    assert tokens == sorted(set(tokens)) and kv.get(key) is None
+
+
+def a_leader_has_its_name_or_that_of_its_process(Client, key):
+    kv = Client(NODES, TOKEN)
+    for name, published in [("a b", "a b"), (None, f"{socket.gethostname()}:{Client.pid()}")]:
+        assert kv.leader(key) is None
+        with kv.lock(key, FOR_EVER, name=name) as lease:
+            assert kv.leader(key) == published
+            with raises(ConditionFailed), kv.lock(key, FOR_EVER, wait=0):
+                pass
+            assert lease.is_held
+
+
+def a_waiter_gets_the_lock_of_a_holder_that_has_died(Client, key):
+    kv = Client(NODES, TOKEN)
+    settled(kv.put, key, "dead", ttl="1s")
+    with kv.lock(key, FOR_EVER, name="heir"):
+        assert kv.leader(key) == "heir"
+
+
+def a_holder_that_locks_in_a_loop_lets_a_waiter_in(Client, key):
+    def take_a_turn(kv):
+        with kv.lock(key, FOR_EVER):
+            pass
+
+    kv = Client(NODES, TOKEN)
+    with ThreadPoolExecutor(1) as pool:
+        with kv.lock(key, FOR_EVER):
+            waiter = pool.submit(take_a_turn, Client(NODES, TOKEN))
+        while not waiter.done():
+            take_a_turn(kv)
+        waiter.result()
+
+
+def a_guard_holds_for_its_whole_term_and_no_later_one(Client, key):
+    kv, write = Client(NODES, TOKEN), {"key": f"{key}/result", "value": ""}
+    with kv.lock(key, SHORT_TTL) as first:
+        wait_until(lambda: kv.get(key).version != first.token)
+        kv.transaction(first.guard, write)
+    with raises(ConditionFailed):
+        kv.transaction(first.guard, write)
+    with kv.lock(key, FOR_EVER) as second:
+        with raises(ConditionFailed):
+            kv.transaction(first.guard, write)
+        kv.transaction(second.guard, write)
+
+
+def an_item_can_require_a_value(Client, key):
+    kv, item = Client(NODES, TOKEN), {"key": key, "if_value": "é", "value": "new"}
+    settled(kv.put, key, "é")
+    kv.transaction(item)
+    with raises(ConditionFailed) as failure:
+        kv.transaction(item)
+    assert [item["value"] for item in failure.exception.items] == ["new"]
+
+
+def a_lease_is_lost_when_somebody_else_writes_its_key(Client, key):
+    kv = Client(NODES, TOKEN)
+    for is_noticed_by_a_renewal in [False, True]:
+        with raises(LeaseLost), kv.lock(key, SHORT_TTL) as lease:
+            kv.put(key, "other", condition="any")
+            if is_noticed_by_a_renewal:
+                wait_until(lambda lease=lease: not lease.is_held)
+        assert kv.leader(key) == "other"
+        kv.delete(key, condition="any")
+
+
+def hold_without_answers(Client, key, receipts, fault):
+    """Holds a lock whose first renewal and whose release are applied, but meet the relay's `fault`."""
+    direct = Client(NODES, TOKEN)
+    with running(Relay(NODES[0])) as relay:
+        kv = Client([relay.name], TOKEN, timeout=FOR_EVER, retry_for=0).with_options(receipts=receipts)
+        relay.answers_to_lose = 1
+        with kv.lock(key, SHORT_TTL) as lease:
+            versions = {direct.get(key).version}
+            setattr(relay, fault, 1)
+            # The third version is that of a write after the one without an answer.
+            wait_until(lambda: versions.add(direct.get(key).version) or len(versions) == 3 or not lease.is_held)
+            assert getattr(relay, fault) == 0
+            direct.transaction(lease.guard)
+            setattr(relay, fault, 1)
+        assert getattr(relay, fault) == 0 and direct.get(key) is None
+        assert (b"idempotency-key" in b"".join(relay.sent).lower()) == receipts
+
+
+def a_lock_survives_a_lost_answer_to_each_of_its_writes(Client, key):
+    hold_without_answers(Client, key, True, "answers_to_lose")
+
+
+def a_lock_survives_silence_after_its_writes(Client, key):
+    hold_without_answers(Client, key, True, "answers_to_withhold")
+
+
+def a_lock_needs_no_receipts_for_lost_answers(Client, key):
+    hold_without_answers(Client, key, False, "answers_to_lose")
+
+
+def a_lock_needs_no_receipts_for_silence(Client, key):
+    hold_without_answers(Client, key, False, "answers_to_withhold")
+
+
+def a_lease_outlasts_a_token_that_fails_once(Client, key):
+    hooks, direct = Hooks(CERTIFICATES, TOKEN), Client(NODES, TOKEN)
+    with Client(NODES[:1], hooks=hooks).lock(key, SHORT_TTL) as lease:
+        hooks.fail_once("token")
+        wait_until(lambda: hooks.has_failed("token"))
+        wait_until(lambda: not lease.is_held or direct.get(key).version != lease.token)
+
+
+def a_map_follows_the_changes(Client, prefix):
+    kv, old, new = Client(NODES, TOKEN), f"{prefix}/old", f"{prefix}/new"
+    settled(kv.with_options(consistency="all").put, old, b"\xff")
+    with kv.live_map(f"{prefix}/") as values:
+        assert dict(values.items()) == {old: b"\xff"}
+        settled(kv.batch, {old: None, new: "text"})
+        wait_until(lambda: dict(values.items()) == {new: b"text"})
+
+
+def state_of(key, is_whole=True):
+    """Returns the answer to a watch that finds one key."""
+    lines = f'{{"state":"begin","next":"0"}}\n{{"key":"{key}","value":"","version":"1"}}\n'
+    return 200, lines + ('{"state":"end","next":"a"}\n' if is_whole else "")
+
+
+def a_map_ages_until_a_new_state_is_whole_and_outlasts_a_refusal(Client, key):
+    with stub(state_of("first"), state_of("partial", is_whole=False)) as server:
+        server.usual_answer = (401, '{"error":"wrong_token"}')
+        with Client([server.name]).live_map(key) as values:
+            confirmed_before = time.monotonic()
+            wait_until(lambda: len(server.calls) > 3)
+            assert time.monotonic() - confirmed_before <= values.age
+            assert dict(values.items()) == {"first": b""}
+            server.answers = [state_of("second")]
+            wait_until(lambda: dict(values.items()) == {"second": b""})
+            wait_until(lambda: values.age < time.monotonic() - confirmed_before)
+
+
+def a_map_outlasts_a_function_that_fails_once(Client, key):
+    hooks = Hooks(CERTIFICATES, TOKEN)
+    with stub() as server:
+        server.usual_answer = state_of("first")
+        with Client([server.name], hooks=hooks).live_map(key) as values:
+            for name in ["token", "traceparent"]:
+                hooks.fail_once(name)
+                wait_until(partial(hooks.has_failed, name))
+                server.usual_answer = state_of(name)
+                wait_until(lambda name=name: dict(values.items()) == {name: b""})
+
+
+def a_map_that_is_refused_at_first_is_an_error(Client, key):
+    with raises(Error) as failure, Client(NODES).live_map(key):
+        pass
+    assert failure.exception.code == "no_token"
+
+
+def reads_of_the_past_show_one_moment(Client, prefix):
+    kv, keys = Client(NODES, TOKEN), [f"{prefix}/{number}" for number in range(3)]
+    version = kv.transaction(*[{"key": key, "value": "old"} for key in keys])[0]["version"]
+    snapshot = kv.scan(f"{prefix}/", page_rows=1, at="now")
+    old = [next(snapshot)]
+    later = f"{prefix}/later"
+    kv.transaction({"key": keys[0], "value": "new"}, {"key": keys[2], "delete": True}, {"key": later, "value": ""})
+    old += snapshot
+    assert [(row.key, row.value) for row in old] == [(key, b"old") for key in keys]
+    assert list(kv.scan(f"{prefix}/", page_rows=1, at=version)) == old
+    assert kv.mget([*keys, later], at=version) == dict(zip(keys, old))
+    assert [kv.get(key, at=version) for key in [*keys, later]] == [*old, None]
+    assert kv.get(keys[0]).value == b"new"
+    with raises(Error):
+        kv.get(keys[0], at="-24h")
+
+
+def a_token_can_change(Client, key):
+    hooks = Hooks(CERTIFICATES, "another-token-of-this-length")
+    kv = Client(NODES, hooks=hooks)
+    with raises(Error) as failure:
+        kv.get(key)
+    assert failure.exception.code == "wrong_token"
+    hooks.set("token", f"{TOKEN}\n")
+    assert kv.get(key) is None
+    hooks.set("token", "secret\nsecret")
+    with raises((Error, ValueError)) as failure:
+        kv.get(key)
+    assert "printable ASCII" in str(failure.exception) and "secret" not in str(failure.exception)
+
+
+def each_attempt_gets_a_token_and_headers_and_is_reported(Client, key):
+    hooks = Hooks(CERTIFICATES, "old")
+
+    def refuse_and_change(_target):
+        hooks.set("token", "new")
+        hooks.set("traceparent", "second")
+        return RATE_LIMITED
+
+    hooks.set("traceparent", "first")
+    with stub(refuse_and_change, NO_ITEMS, None) as server:
+        kv = Client([server.name], hooks=hooks)
+        began = time.monotonic()
+        kv.get(key)
+        with raises(UnknownOutcome):
+            kv.delete(key)
+        took = time.monotonic() - began
+    sent = [(head["Authorization"], head["traceparent"]) for head in server.heads]
+    assert sent == [("Bearer old", "first"), ("Bearer new", "second"), ("Bearer new", "second")]
+    nodes, paths, seconds, errors = zip(*hooks.attempts())
+    assert nodes == (server.name,) * 3 and paths == ("/get", "/get", "/delete")
+    assert errors == ("Unavailable", None, "UnknownOutcome")
+    assert min(seconds) > 0 and sum(seconds) < took
+
+
 def run(scenarios):
     numbers = count(10)
     for scenario in scenarios:
         for language, Client in CLIENTS.items():
             print(f"{language}: {scenario.__name__}", file=sys.stderr)
             scenario(Client, f"{language}{next(numbers)}")
+
+
+def run_at_once(scenarios):
+    """Is for scenarios that mostly wait, as for the renewal of a lease."""
+    for language, Client in CLIENTS.items():
+        with ThreadPoolExecutor(len(scenarios)) as pool:
+            calls = [pool.submit(scenario, Client, f"{language}/{scenario.__name__}") for scenario in scenarios]
+            for scenario, call in zip(scenarios, calls):
+                print(f"{language}: {scenario.__name__}", file=sys.stderr)
+                call.result()
+
+
+def services():
+    """Locks, maps, reads of the past and hooks. The nodes keep history."""
+    scenarios = [
+        holders_take_turns_and_have_growing_tokens,
+        a_leader_has_its_name_or_that_of_its_process,
+        a_holder_that_locks_in_a_loop_lets_a_waiter_in,
+        an_item_can_require_a_value,
+        a_map_follows_the_changes,
+        a_map_that_is_refused_at_first_is_an_error,
+        reads_of_the_past_show_one_moment,
+        a_token_can_change,
+        each_attempt_gets_a_token_and_headers_and_is_reported,
+    ]
+    run(scenarios)
+    waiting = [
+        a_waiter_gets_the_lock_of_a_holder_that_has_died,
+        a_guard_holds_for_its_whole_term_and_no_later_one,
+        a_lease_is_lost_when_somebody_else_writes_its_key,
+        a_lock_survives_a_lost_answer_to_each_of_its_writes,
+        a_lock_survives_silence_after_its_writes,
+        a_lock_needs_no_receipts_for_lost_answers,
+        a_lock_needs_no_receipts_for_silence,
+        a_lease_outlasts_a_token_that_fails_once,
+        a_map_ages_until_a_new_state_is_whole_and_outlasts_a_refusal,
+        a_map_outlasts_a_function_that_fails_once,
+    ]
+    run_at_once(waiting)
 
 
 def silence():
@@ -1201,4 +1472,4 @@ def kill():
 signal.alarm(TIME_LIMIT_SECONDS)
 LANGUAGES = {"python": PythonClient, "asyncio": AsyncioClient, "node": NodeClient, "rust": RustClient, "go": GoClient}
 CLIENTS = {language: LANGUAGES[language] for language in sys.argv[3:]}
-{group.__name__: group for group in [calls, silence, repeats, gateways, faults, kill]}[sys.argv[1]]()
+{group.__name__: group for group in [calls, services, silence, repeats, gateways, faults, kill]}[sys.argv[1]]()

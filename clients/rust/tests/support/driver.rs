@@ -1,12 +1,17 @@
 //! Makes calls for `tests/cluster/clients/drivers.py`. A request is a line of JSON, and so is its reply.
 
 use std::cell::RefCell;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, TryStreamExt};
-use kvstore_client::{Client, Condition, Consistency, Error, Event, Item, ItemResult, Row};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
+use kvstore_client::{
+    Client, ClientBuilder, Condition, Consistency, Error, Event, Item, ItemResult, Lease, Mirror, Row,
+};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::runtime::Handle;
@@ -25,11 +30,14 @@ macro_rules! configure {
 
 type Values = BoxStream<'static, Result<Value, Error>>;
 
-/// Requests name a client or a stream by its index.
+/// Requests name a client, a stream, a lease or a mirror by its index.
 #[derive(Default)]
 struct Driver {
     clients: RefCell<Vec<Client>>,
     streams: RefCell<Vec<Option<Values>>>,
+    /// A guard outlasts its lease.
+    leases: RefCell<Vec<(Item, Option<Lease>)>>,
+    mirrors: RefCell<Vec<Option<Mirror>>>,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -58,6 +66,12 @@ impl Driver {
             "open" => self.open(&args[0], &args[1]),
             "skip" => Ok(json!(skip(millis(&args[0])).await)),
             "next" => self.next(object).await,
+            "token" => Ok(self.with_lease(object, |lease| json!(lease.token()))),
+            "isHeld" => Ok(self.with_lease(object, |lease| json!(lease.lost().now_or_never().is_none()))),
+            "release" => self.release(object).await,
+            "rows" => Ok(encode_rows(self.mirror(object).rows())),
+            "ageMs" => Ok(json!(self.mirror(object).age().as_secs_f64() * 1000.0)),
+            "stop" => Ok(json!(self.mirrors.borrow_mut()[object].take().map(drop))),
             method => self.call(object, method, args).await,
         };
         let mut reply = match result {
@@ -71,28 +85,31 @@ impl Driver {
     fn open(&self, nodes: &Value, options: &Value) -> Result<Value, Error> {
         let builder = configure!(Client::builder(list(nodes).iter().map(text)), options,
             "token" => token(text), "timeoutMs" => timeout(millis), "retryForMs" => retry_for(millis));
-        Ok(self.add_client(configure!(builder, options["tls"], "ca" => ca_pem(text)).build()?))
-    }
-
-    fn add_client(&self, client: Client) -> Value {
-        let mut clients = self.clients.borrow_mut();
-        clients.push(client);
-        json!(clients.len() - 1)
+        let builder = match options["hooks"].as_str() {
+            Some(folder) => with_hooks(builder, folder.into()),
+            None => builder,
+        };
+        Ok(add(&self.clients, configure!(builder, options["tls"], "ca" => ca_pem(text)).build()?))
     }
 
     async fn call(&self, index: usize, method: &str, args: &[Value]) -> Result<Value, Error> {
         let kv = self.clients.borrow()[index].clone();
         let first = &args[0];
         let options = &args[args.len() - 1];
+        let past = options["at"].as_str().map(|moment| kv.at(moment));
         Ok(match method {
-            "get" => json!(kv.get(text(first)).await?.map(encode_row)),
-            "mget" => {
-                let rows = kv.mget(list(first).iter().map(text)).await?;
-                rows.into_iter().map(|(key, row)| (key, encode_row(row))).collect()
-            }
+            "get" => match past {
+                Some(past) => json!(past.get(text(first)).await?.map(encode_row)),
+                None => json!(kv.get(text(first)).await?.map(encode_row)),
+            },
+            "mget" => match past {
+                Some(past) => encode_rows(past.mget(list(first).iter().map(text)).await?),
+                None => encode_rows(kv.mget(list(first).iter().map(text)).await?),
+            },
             "put" => {
                 let put = configure!(kv.put(text(first), bytes(&args[1])), options,
-                    "condition" => condition(condition), "idempotencyKey" => idempotency_key(text), "ttl" => ttl(hours));
+                    "condition" => condition(condition), "idempotencyKey" => idempotency_key(text),
+                    "ttl" => ttl(duration));
                 json!(put.await?)
             }
             "delete" => {
@@ -110,9 +127,12 @@ impl Driver {
                     "max" => max(integer), "idempotencyKey" => idempotency_key(text));
                 json!(incr.await?)
             }
-            "expire" => json!(kv.expire(text(first), hours(&args[1])).await?),
+            "expire" => json!(kv.expire(text(first), duration(&args[1])).await?),
             "transaction" => {
-                let items = list(first).iter().map(transaction_item);
+                let items = list(first).iter().map(|fields| match fields.get("guardOf") {
+                    Some(lease) => self.leases.borrow()[count(lease)].0.clone(),
+                    None => transaction_item(fields),
+                });
                 let results = match options["idempotencyKey"].as_str() {
                     Some(key) => kv.transaction_with_key(key, items).await?,
                     None => kv.transaction(items).await?,
@@ -120,7 +140,8 @@ impl Driver {
                 results.into_iter().map(encode_result).collect()
             }
             "scan" => {
-                let scan = configure!(kv.scan(text(first)).reverse(options["reverse"] == true), options,
+                let scan = past.map_or_else(|| kv.scan(text(first)), |past| past.scan(text(first)));
+                let scan = configure!(scan.reverse(options["reverse"] == true), options,
                     "start" => start(text), "end" => end(text), "after" => after(text),
                     "limit" => limit(count), "pageRows" => page_rows(count));
                 self.add_stream(scan.stream().map_ok(encode_row))
@@ -129,9 +150,17 @@ impl Driver {
                 let events = kv.watch(text(first)).stream();
                 self.add_stream(events.try_filter_map(|event| async { Ok(encode_event(event)) }))
             }
-            "withOptions" => self.add_client(configure!(kv, options, "consistency" => with_consistency(consistency),
+            "mirror" => add(&self.mirrors, Some(kv.mirror(text(first)).await?)),
+            "lock" => self.add_lease(kv.lock(text(first), duration(&args[1])).await?),
+            "tryLock" => json!(kv.try_lock(text(first), duration(&args[1])).await?.map(|lease| self.add_lease(lease))),
+            "campaign" => self.add_lease(kv.campaign(text(first), text(&args[1]), duration(&args[2])).await?),
+            "leader" => json!(kv.leader(text(first)).await?),
+            "withOptions" => add(
+                &self.clients,
+                configure!(kv, options, "consistency" => with_consistency(consistency),
                 "timeoutMs" => with_timeout(millis), "retryForMs" => with_retry_for(millis),
-                "receipts" => with_receipts(boolean))),
+                "receipts" => with_receipts(boolean)),
+            ),
             "setNodes" => json!(kv.set_nodes(list(first).iter().map(text))?),
             "close" => json!(kv.close()),
             _ => panic!("unknown method: {method}"),
@@ -139,9 +168,24 @@ impl Driver {
     }
 
     fn add_stream(&self, stream: impl Stream<Item = Result<Value, Error>> + Send + 'static) -> Value {
-        let mut streams = self.streams.borrow_mut();
-        streams.push(Some(stream.boxed()));
-        json!(streams.len() - 1)
+        add(&self.streams, Some(stream.boxed()))
+    }
+
+    fn add_lease(&self, lease: Lease) -> Value {
+        add(&self.leases, (lease.guard(), Some(lease)))
+    }
+
+    fn with_lease(&self, index: usize, read: impl FnOnce(&Lease) -> Value) -> Value {
+        read(self.leases.borrow()[index].1.as_ref().expect("it is not released"))
+    }
+
+    async fn release(&self, index: usize) -> Result<Value, Error> {
+        let lease = self.leases.borrow_mut()[index].1.take().expect("it is not released");
+        Ok(json!(lease.release().await?))
+    }
+
+    fn mirror(&self, index: usize) -> Mirror {
+        self.mirrors.borrow()[index].clone().expect("it is not stopped")
     }
 
     async fn next(&self, index: usize) -> Result<Value, Error> {
@@ -150,6 +194,27 @@ impl Driver {
         self.streams.borrow_mut()[index] = Some(stream);
         Ok(json!({ "done": value.is_none(), "value": value }))
     }
+}
+
+fn add<T>(objects: &RefCell<Vec<T>>, object: T) -> Value {
+    let mut objects = objects.borrow_mut();
+    objects.push(object);
+    json!(objects.len() - 1)
+}
+
+/// Sets the functions that `hooks.py` describes. They fail by returning a text that no header can have.
+fn with_hooks(builder: ClientBuilder, folder: PathBuf) -> ClientBuilder {
+    let attempts = File::options().append(true).open(folder.join("attempts")).expect("a file");
+    let read = move |name: &str| match fs::remove_file(folder.join(format!("{name}.fails"))) {
+        Ok(()) => "two\nlines".into(),
+        Err(_) => fs::read_to_string(folder.join(name)).expect("a file"),
+    };
+    let read_token = read.clone();
+    let builder = builder.token_fn(move || read_token("token"));
+    builder.headers_fn(move || [("traceparent".into(), read("traceparent"))]).on_attempt(move |attempt| {
+        let line = json!([attempt.node, attempt.path, attempt.duration.as_secs_f64(), attempt.error.map(error_name)]);
+        (&attempts).write_all(format!("{line}\n").as_bytes()).expect("room on the disk");
+    })
 }
 
 /// Advances the clients' clock. It first waits for their probes, which would otherwise time out.
@@ -186,9 +251,11 @@ fn millis(value: &Value) -> Duration {
     Duration::from_millis(value.as_f64().expect("a number") as u64)
 }
 
-fn hours(value: &Value) -> Duration {
-    let hours: u64 = text(value).trim_end_matches('h').parse().expect("whole hours");
-    Duration::from_secs(3600 * hours)
+fn duration(value: &Value) -> Duration {
+    match text(value).split_at(text(value).len() - 1) {
+        (hours, "h") => Duration::from_hours(hours.parse().expect("whole hours")),
+        (seconds, _) => Duration::from_secs(seconds.parse().expect("whole seconds")),
+    }
 }
 
 fn bytes(value: &Value) -> Vec<u8> {
@@ -230,12 +297,17 @@ fn transaction_item(fields: &Value) -> Item {
         (None, None) if fields["delete"] == true => Item::delete(key),
         (None, None) => Item::get(key),
     };
-    configure!(item, fields, "condition" => condition(condition), "min" => min(integer), "ttl" => ttl(hours))
+    configure!(item, fields, "condition" => condition(condition), "ifValue" => if_value(text),
+        "min" => min(integer), "ttl" => ttl(duration))
 }
 
 fn encode_row(row: Row) -> Value {
     let hex: String = row.value.iter().map(|byte| format!("{byte:02x}")).collect();
     json!({ "$row": [row.key, hex, row.version, row.ttl.map(|ttl| ttl.as_secs())] })
+}
+
+fn encode_rows(rows: impl IntoIterator<Item = (String, Row)>) -> Value {
+    rows.into_iter().map(|(key, row)| (key, encode_row(row))).collect()
 }
 
 fn encode_result(result: ItemResult) -> Value {
@@ -272,6 +344,7 @@ fn error_name(error: &Error) -> &'static str {
         Error::Unavailable { .. } => "Unavailable",
         Error::UnknownOutcome { .. } => "UnknownOutcome",
         Error::InvalidArgument { .. } => "TypeError",
+        Error::LeaseLost { .. } => "LeaseLost",
         _ => panic!("{error}"),
     }
 }
