@@ -295,7 +295,7 @@ impl Watches {
             (Request::CatchUp { stream, round, source, .. }, Reply::Changes(reply)) => {
                 let reply = reply.and_then(|response| self.take_clock(core, *response));
                 let reply = reply.map(|(response, _)| response);
-                self.notify(core, stream, |stream, _| stream.on_catch_up(round, source, reply));
+                self.notify(core, stream, |stream, view| stream.on_catch_up(view, round, source, reply));
             }
             _ => core.on_mismatched_reply(ReplyTo::Watch(ticket)),
         }

@@ -10,6 +10,9 @@
 //!
 //! Every acknowledged write is on some member of that quorum. So the stream is then up to date also with the confirmed
 //! sources at which it had no position. That does not hold for the level `one`, where they count only after a state.
+//!
+//! At `one`, the state comes from a single replica of each key. A write that this replica lacks arrives when it is
+//! repaired and reports that. No other source can stand in for it, so the loss of any position makes the state due.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -227,7 +230,13 @@ impl Stream {
     }
 
     /// Handles a source's reply in the catch-up of the round with this number.
-    pub(super) fn on_catch_up(&mut self, number: u64, source: Source, reply: Result<FeedResponse, Failure>) {
+    pub(super) fn on_catch_up(
+        &mut self,
+        view: View<'_>,
+        number: u64,
+        source: Source,
+        reply: Result<FeedResponse, Failure>,
+    ) {
         let Some(round) = self.round.as_mut().filter(|round| round.number == number) else {
             return;
         };
@@ -257,6 +266,7 @@ impl Stream {
             Ok(false) => {
                 round.catch_ups.insert(source, catch_up);
             }
+            Err(reason) if !view.range.needed.overlaps() => self.restart(view, reason),
             Err(reason) => {
                 self.lack_reason = reason;
                 self.lagging.entry(source).and_modify(|position| *position = None);

@@ -176,7 +176,7 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(view: View<'_>, options: WatchOptions, first_read: u64) -> Stream {
-        let (phase, token) = match &options.start {
+        let (mut phase, token) = match &options.start {
             Some(WatchStart::Present) => (Phase::Present, None),
             Some(WatchStart::State(reason)) => (Phase::State(*reason), None),
             Some(WatchStart::After(token)) if view.clock_ms + CLOCK_SPREAD_MS < token.clock_ms => {
@@ -186,6 +186,11 @@ impl Stream {
             None => (Phase::Changes, None),
         };
         let position_at = |source: Source| token?.positions.get(&(source.member, source.shard)).copied().map(Rc::new);
+        let lagging: BTreeMap<_, _> = view.sources().map(|source| (source, position_at(source))).collect();
+        let has_lost_source = token.is_some_and(|token| token.positions.len() > lagging.values().flatten().count());
+        if has_lost_source && !view.range.needed.overlaps() {
+            phase = Phase::State(StateReason::OtherReplica);
+        }
         Stream {
             range: view.range.id,
             connection: options.connection,
@@ -194,7 +199,7 @@ impl Stream {
             failover: options.failover,
             heartbeat: options.heartbeat,
             phase,
-            lagging: view.sources().map(|source| (source, position_at(source))).collect(),
+            lagging,
             lack_reason: StateReason::OtherReplica,
             round: None,
             needs_check: true,
@@ -277,7 +282,11 @@ impl Stream {
 
     /// Keeps the positions at the sources that the range still has. The stream must lag at all former ones.
     pub(super) fn adopt_layout(&mut self, view: View<'_>) {
-        self.lagging = view.sources().map(|source| (source, self.lagging.remove(&source).flatten())).collect();
+        let mut former = std::mem::take(&mut self.lagging);
+        self.lagging = view.sources().map(|source| (source, former.remove(&source).flatten())).collect();
+        if self.phase == Phase::Changes && former.values().any(Option::is_some) && !view.range.needed.overlaps() {
+            self.restart(view, StateReason::OtherReplica);
+        }
     }
 
     /// Ends the pause of a stream that waits for sources, because another one has confirmed.

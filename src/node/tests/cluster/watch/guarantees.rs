@@ -156,3 +156,25 @@ fn one_core_with_1_gb_serves_50_000_watches() {
         cluster.world.run_for(SETTLE_TIME);
     }
 }
+
+/// The state came from A, which might have lacked a write. The positions at B and C do not cover such a write.
+#[test]
+fn at_the_level_one_a_single_lost_position_brings_the_state() {
+    for (quorum, expected) in [(1, &["unknown_position"][..]), (2, &[])] {
+        let mut cluster = TestCluster::new(0);
+        cluster.quorum = quorum;
+        let cluster = cluster.started();
+        cluster.set("k?w=3", "1");
+        let resumed = cluster.resuming_target_of(A, "");
+        cluster.stop(A);
+        let disk = cluster.world.disk(ip_of(A));
+        for (path, _) in disk.files().into_iter().filter(|(path, _)| path.ends_with("REPAIR")) {
+            assert!(disk.remove(&path));
+        }
+        cluster.boot(A);
+        cluster.world.run_for(SETTLE_TIME);
+        let mut events = cluster.resumed(B, &resumed);
+        events.retain(|event| event != "k=1");
+        assert_eq!(events, expected, "R = {quorum}");
+    }
+}
