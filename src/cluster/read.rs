@@ -104,7 +104,8 @@ pub(crate) enum Event {
     /// The replica now holds the row that was sent to it, or a newer one.
     Repaired(NodeId),
     RepairFailed(NodeId),
-    /// The replies are slow enough to send a hedged request to one more replica. Only the first such event counts.
+    /// The replies are slow enough to send a hedged request to one more replica, or to all in a joint epoch. Only the
+    /// first such event counts.
     Hedge,
     /// The request's deadline has passed.
     Deadline,
@@ -284,6 +285,8 @@ impl Read {
         // The request for the row may be the slow one, so a row counts only once it has been received.
         let missing = self.got_row == 0 || self.to_fetch() != 0;
         self.request(if missing { RequestKind::Full } else { RequestKind::Digest }, out);
+        // A late replica may count in both configurations, and need another substitute in each.
+        while self.quorum.is_joint() && self.request(RequestKind::Digest, out) {}
     }
 
     /// Returns the outcome at the deadline. If R = 1, one replica has reported an absence, and the read was only

@@ -10,6 +10,7 @@ use crate::base::golden;
 use crate::base::record::{OwnedState, State};
 use crate::base::row_meta::Metadata;
 use crate::cluster::PeerState;
+use crate::cluster::quorum::{QuorumGroup, RequiredAcks};
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,4 +134,23 @@ fn a_locked_row_does_not_satisfy_a_client_that_has_seen_the_transaction() {
         read.on(Event::Full(NodeId(1), Some(second.clone())), &mut out);
         assert_eq!((out[2], read.newest()), (Action::Answer(outcome), Some(second)));
     }
+}
+
+/// Replicas 0 and 1 are in both configurations, 2 is only in the old one, and 3 only in the new one.
+#[test]
+fn a_hedge_replaces_a_silent_replica_in_both_configurations() {
+    let list = [0, 1, 2, 3].map(|at| Target { node: NodeId(at), state: PeerState::Up });
+    let groups = [0b0111, 0b1011].map(|places| QuorumGroup { places, replication_factor: 3 });
+    let plan =
+        ReadPlan { targets: &list, after: Version::ZERO, own: Some(NodeId(0)), partial: false, check_all: false };
+    let mut out = Vec::new();
+    let mut read = Read::start(&plan, Quorum::new(groups, RequiredAcks::majority(3)), &mut out);
+    assert_eq!(out, [Action::Full(NodeId(0)), Action::Digest(NodeId(1))]);
+    let row = parse_row("5:a");
+    read.on(Event::Full(NodeId(0), row.clone()), &mut out);
+    read.on(Event::Hedge, &mut out);
+    for node in [2, 3] {
+        read.on(Event::Digest(NodeId(node), digest(row.as_ref())), &mut out);
+    }
+    assert_eq!(out.last(), Some(&Action::Answer(Outcome::Found)));
 }
