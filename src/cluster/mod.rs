@@ -18,7 +18,7 @@
 //! Events that are late, duplicated, or from a node that was never sent a request are ignored. The driver must carry
 //! out the actions in order, and before it delivers the next event.
 //!
-//! Terms (docs/glossary.md has the full list):
+//! Terms (docs/glossary.md and docs/internals/glossary.md have the full list):
 //!
 //! ```text
 //! ring             the consistent-hash ring: the members' tokens, sorted on the circle of 64-bit hashes

@@ -15,8 +15,8 @@ const STEP_MIN: Duration = Duration::from_millis(25);
 const REPEATS_OF_STEADY: u8 = 2;
 /// After a queue, a longer round trip counts as the path only after this many, because a queue can stay level briefly.
 const REPEATS_AFTER_QUEUE: u8 = 6;
-/// This many changes since it was last steady show a queue. A change of the path can explain two, because one ping may
-/// meet it in only one direction.
+/// If the round trip has changed this many times without becoming steady, the pings are waiting in a queue. A new path
+/// can explain two changes, because one ping may take it in only one direction.
 const CHANGES_OF_QUEUE: u8 = 3;
 /// Pings count again after they have shown no queue for this long.
 const QUEUE_MEMORY: Duration = Duration::from_secs(30);

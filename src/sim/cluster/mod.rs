@@ -51,8 +51,6 @@ use crate::wire::secrets::Secrets;
 const PORT: u16 = 8081;
 /// A node that still runs this long after `SHUTDOWN_GRACE` has passed is considered hung.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for slow disks, on which the logs may still have a long queue of accepted records to write.
-const SLOW_DISK_EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest time that the simulation may run without becoming idle. Clusters this small often wait for a disk, a
 /// timer or the network, so a longer busy period means that a node spins.
@@ -410,15 +408,11 @@ impl SimCluster {
             self.recorder.count(|counts| counts.failures += u64::from(fault.is_some()));
             self.terminate(node, false);
         } else if let Some(since) = of.stopping_since
-            && now.since(since) > SHUTDOWN_GRACE + self.exit_timeout()
+            && now.since(since) > SHUTDOWN_GRACE + EXIT_TIMEOUT
         {
             return Err(Violation(format!("node {node} does not end: {exits:?}")));
         }
         Ok(())
-    }
-
-    fn exit_timeout(&self) -> Duration {
-        if self.variation().disk_limits(false).is_some() { SLOW_DISK_EXIT_TIMEOUT } else { EXIT_TIMEOUT }
     }
 
     /// Terminates the process, by a power loss or by SIGKILL.

@@ -28,7 +28,7 @@ use crate::node::shared::failure::Failure;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of records that one core finishes at a time. The others wait for the next sweep.
 const FINISHING_MAX: usize = 512;
-/// The number that it still finishes at a time after many failures.
+/// The number of records that a core still finishes at a time after many attempts have failed.
 const FINISHING_MIN: usize = 8;
 
 /// The key and the stored version of each record in the shards of a core.
@@ -36,7 +36,7 @@ type LocalRecords = Vec<(Box<[u8]>, Version)>;
 
 /// Finds the records that have stopped changing.
 pub(super) struct Finisher {
-    /// The time at which each record of the last sweep was first seen.
+    /// For each record of the last sweep, when it was first seen, or when the last attempt to finish it began.
     seen: BTreeMap<(Box<[u8]>, Version), Instant>,
     finishing: BTreeSet<Box<[u8]>>,
     /// The number of records that may be in `finishing`. Attempts that time out on a slow disk still write to it, so
