@@ -18,6 +18,7 @@
 mod chunked;
 mod hash_index;
 mod slots;
+pub(crate) mod spare_chunks;
 mod tree;
 
 use std::cell::RefCell;
@@ -27,6 +28,7 @@ use std::rc::Rc;
 
 use self::hash_index::HashIndex;
 use self::slots::{CopiedSlots, Slot, SlotId, Slots};
+use self::spare_chunks::SpareChunks;
 use self::tree::Tree;
 use super::boundary::SkipTarget;
 use super::format::block::StoredEntry;
@@ -84,6 +86,11 @@ impl Memtable {
             tombstones: 0,
             displaced: None,
         }
+    }
+
+    /// Creates a memtable that takes its memory from `spares` if possible, and leaves it there.
+    pub(super) fn with_spares(spares: &Rc<SpareChunks>) -> Memtable {
+        Memtable::new(Slots::with_spares(spares), Some(HashIndex::new()))
     }
 
     /// Creates a memtable for rows of history, whose readers seek and never know a whole key.

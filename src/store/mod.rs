@@ -77,6 +77,7 @@ use self::format::row_format::RowFormat;
 use self::levels::Levels;
 use self::manifest::Manifest;
 use self::memtable::Memtable;
+use self::memtable::spare_chunks::SpareChunks;
 use self::options::Options;
 use self::paxos::acceptor::Acceptor;
 use self::paxos::promises::Promises;
@@ -480,11 +481,11 @@ impl State {
 
     /// Queues the active memtable for its flush. Called only between WAL groups, so that a group is never split over
     /// two memtables and `flushed_seq` is exact.
-    fn freeze(&mut self) {
+    fn freeze(&mut self, spares: &Rc<SpareChunks>) {
         if self.active.borrow().is_empty() {
             return;
         }
-        let full = std::mem::replace(&mut self.active, Rc::new(RefCell::new(Memtable::default())));
+        let full = std::mem::replace(&mut self.active, Rc::new(RefCell::new(Memtable::with_spares(spares))));
         debug_assert!(
             self.frozen.back().is_none_or(|older| older.borrow().last_seq() < full.borrow().last_seq()),
             "a WAL group is never split over two memtables"

@@ -16,6 +16,7 @@ use super::compaction::scheduler::{self, Priority};
 use super::completions::Completions;
 use super::format::compress::Compression;
 use super::format::prefixes::PrefixRule;
+use super::memtable::spare_chunks::SpareChunks;
 use super::options::Options;
 use super::sizes::SizeSamples;
 use super::space::disk_space;
@@ -82,6 +83,7 @@ pub struct Shared {
     pub(crate) sizes: SizeSamples,
     pub(crate) table_memory: Rc<TableMemory>,
     pub(super) long_scans: Rc<LongScans>,
+    pub(super) spare_chunks: Rc<SpareChunks>,
     /// The bytes that have been written since the memtables were last measured.
     unmeasured_bytes: Cell<usize>,
     /// True once the operator has been warned that the tables exceed their memory.
@@ -137,6 +139,7 @@ impl Shared {
             sizes: SizeSamples::default(),
             table_memory: TableMemory::new(rt, config.cache_bytes, config.table_bytes_max),
             long_scans: Rc::new(LongScans::new(rt, tunables.long_read_bytes)),
+            spare_chunks: Rc::default(),
             unmeasured_bytes: Cell::new(0),
             warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
@@ -235,7 +238,7 @@ impl Shared {
         self.unmeasured_bytes.set(0);
         let bytes: u64 = self.open_stores().iter().map(|store| store.state.borrow().memtable_bytes()).sum();
         // A memtable does not count its index and its half-empty leaves.
-        self.table_memory.set_memtable_bytes(bytes + bytes / 4);
+        self.table_memory.set_memtable_bytes(bytes + bytes / 4 + self.spare_chunks.bytes());
     }
 
     /// Divides the memory for tables again. Called when the set of tables changes.
@@ -463,6 +466,11 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
             return;
         };
         shared.long_scans.forget_idle();
+        if shared.spare_chunks.bytes() > 0 {
+            shared.spare_chunks.clear();
+            shared.measure_memtables();
+            rt.trim_heap();
+        }
         let is_stale_check_due = rt.now() - last_stale_check >= tunables.stale_memtable_interval;
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {

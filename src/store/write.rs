@@ -300,7 +300,8 @@ impl Store {
         if !state.active.borrow().is_empty() {
             self.admission.update_throttle(|throttle| throttle.record_memtable(filled, state.active.borrow().bytes()));
         }
-        state.freeze();
+        self.shared.spare_chunks.allow(self.options.memtable_bytes);
+        state.freeze(&self.shared.spare_chunks);
         drop(state);
         self.scheduler.on_new_memtable();
         self.shared.wake();

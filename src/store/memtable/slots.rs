@@ -8,6 +8,7 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 
 use super::chunked::ChunkedVec;
+use super::spare_chunks::{SPARE_CHUNK_BYTES_MIN, SpareChunks};
 use crate::base::prefetch::{prefetch, prefetch_value};
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
@@ -29,6 +30,12 @@ pub(super) struct Slots {
 }
 
 impl Slots {
+    pub(super) fn with_spares(spares: &Rc<SpareChunks>) -> Slots {
+        let slots = Slots::default();
+        slots.arena.borrow_mut().spares = Some(Rc::clone(spares));
+        slots
+    }
+
     /// Returns an empty list that uses the same arena.
     pub(super) fn sharing_arena(&self) -> Slots {
         Slots { slots: ChunkedVec::default(), arena: Rc::clone(&self.arena), row_bytes: 0 }
@@ -201,7 +208,11 @@ impl Span {
 /// Bump allocator. Chunks are filled within their capacity, so their bytes never move.
 #[derive(Default)]
 struct Arena {
+    /// The last one is being filled.
     chunks: Vec<Vec<u8>>,
+    /// One chunk for each long value, which could otherwise leave half of a shared one unused.
+    own_chunks: Vec<Vec<u8>>,
+    spares: Option<Rc<SpareChunks>>,
     used_bytes: u64,
     /// The value that was overwritten last. History stores it again at once, which then needs no copy.
     last_replaced: Option<Span>,
@@ -223,18 +234,35 @@ impl Arena {
         }
         self.used_bytes += bytes.len() as u64;
         let fits = self.chunks.last().is_some_and(|chunk| chunk.capacity() - chunk.len() >= bytes.len());
-        if !fits {
-            self.add_chunk(bytes.len());
-        }
-        let chunk = self.chunks.last_mut().expect("a chunk was just allocated");
+        let chunks = if fits { &mut self.chunks } else { self.add_chunk(bytes.len()) };
+        let chunk = chunks.last_mut().expect("a chunk was just allocated");
         let start = chunk.len();
         chunk.extend_from_slice(bytes);
         Span::of(&chunk[start..])
     }
 
+    /// Returns the list whose last chunk is new, and has room for `bytes`.
     #[cold]
-    fn add_chunk(&mut self, bytes_min: usize) {
-        let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
-        self.chunks.push(Vec::with_capacity(next.max(bytes_min)));
+    fn add_chunk(&mut self, bytes: usize) -> &mut Vec<Vec<u8>> {
+        let (chunks, capacity) = if bytes >= SPARE_CHUNK_BYTES_MIN {
+            // Values of a similar length get the same capacity, so that they can reuse each other's chunks.
+            (&mut self.own_chunks, bytes.next_multiple_of(bytes.next_power_of_two() / 16))
+        } else {
+            let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
+            (&mut self.chunks, next.max(bytes))
+        };
+        let spare = self.spares.as_ref().and_then(|spares| spares.take(capacity));
+        chunks.push(spare.unwrap_or_else(|| Vec::with_capacity(capacity)));
+        chunks
+    }
+}
+
+impl Drop for Arena {
+    fn drop(&mut self) {
+        if let Some(spares) = &self.spares {
+            for chunk in self.chunks.drain(..).chain(self.own_chunks.drain(..)) {
+                spares.put_back(chunk);
+            }
+        }
     }
 }

@@ -14,7 +14,9 @@ pub(crate) struct Extents {
     rt: Rt,
     file: Rc<File>,
     /// The write that is in flight.
-    writing: Option<InFlight<io::Result<()>>>,
+    writing: Option<InFlight<io::Result<Buf>>>,
+    /// A buffer that has been written. It is filled again, because a new one would have to be cleared.
+    spare: Option<Buf>,
     waiting: VecDeque<Buf>,
     filling: Option<Buf>,
     filled: usize,
@@ -32,6 +34,7 @@ impl Extents {
             rt: rt.clone(),
             file: Rc::new(file),
             writing: None,
+            spare: None,
             waiting: VecDeque::new(),
             filling: None,
             filled: 0,
@@ -43,7 +46,8 @@ impl Extents {
     pub(crate) fn append(&mut self, mut bytes: &[u8]) {
         self.end += bytes.len() as u64;
         while !bytes.is_empty() {
-            let buf = self.filling.get_or_insert_with(|| self.file.alloc(EXTENT_BYTES));
+            let buf =
+                self.filling.get_or_insert_with(|| self.spare.take().unwrap_or_else(|| self.file.alloc(EXTENT_BYTES)));
             let (now, later) = bytes.split_at(bytes.len().min(buf.len() - self.filled));
             buf[self.filled..self.filled + now.len()].copy_from_slice(now);
             self.filled += now.len();
@@ -94,8 +98,9 @@ impl Extents {
             self.wait_for_write().await?;
             let file = Rc::clone(&self.file);
             let pos = self.written;
-            self.written += buf.len() as u64;
-            let write = async move { file.write_at(buf, pos).await };
+            let len = buf.len();
+            self.written += len as u64;
+            let write = async move { file.write_prefix(buf, len, pos).await };
             self.writing = Some(InFlight::start(&self.rt, write));
         }
         Ok(self.written - before)
@@ -103,9 +108,9 @@ impl Extents {
 
     /// Waits for the write that is in flight.
     async fn wait_for_write(&mut self) -> io::Result<()> {
-        match self.writing.take() {
-            Some(writing) => writing.join().await,
-            None => Ok(()),
+        if let Some(writing) = self.writing.take() {
+            self.spare = Some(writing.join().await?);
         }
+        Ok(())
     }
 }

@@ -10,6 +10,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use super::replay::{self, Replayed};
 use crate::base::limits::DISK_PAGE_BYTES;
@@ -60,7 +61,7 @@ impl State {
                     unapplied =
                         Some(UnappliedWal { owner, after: group, max_version: Version::ZERO, files: Vec::new() });
                 } else {
-                    self.freeze();
+                    self.freeze(&Rc::default());
                 }
             }
             group = seq;
