@@ -117,7 +117,8 @@ pub(crate) fn find_escaped(text: &[u8]) -> Option<usize> {
 /// Flipping this bit swaps the quote with the space, so one comparison finds it and all control characters.
 const QUOTE_TO_SPACE: u8 = b'"' ^ b' ';
 
-fn is_escaped(byte: u8) -> bool {
+#[inline]
+pub(crate) fn is_escaped(byte: u8) -> bool {
     byte ^ QUOTE_TO_SPACE <= b' ' || byte == b'\\'
 }
 

@@ -35,6 +35,7 @@ mod items;
 mod keys;
 mod plain_items;
 mod transaction;
+mod unescape;
 
 pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;

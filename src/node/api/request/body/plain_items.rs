@@ -1,8 +1,11 @@
-//! Pure. A fast path for the usual put and batch, whose items are `{"key":"a","value":"x"}` without escapes, and for
-//! the usual multi-get.
+//! Pure. A fast path for the usual put and batch, whose items are `{"key":"a","value":"x"}`, and for the usual
+//! multi-get. Their keys have no escapes.
 //!
 //! This parser reports no errors: it leaves every other body to the full parser.
 
+use std::borrow::Cow;
+
+use super::unescape::unescape;
 use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::node::api::response::json::find_escaped;
 use crate::node::coordinator::batch::{BatchItem, Content};
@@ -14,9 +17,10 @@ const KEY_BYTES_GUESS: usize = 12;
 pub(super) fn parse(body: &[u8]) -> Option<Vec<BatchItem<'_>>> {
     let mut rest = Rest(str::from_utf8(body).ok()?);
     rest.skip(["{", "\"items\"", ":", "["])?;
-    let mut items = vec![rest.item()?];
+    let scratch = &mut Vec::new();
+    let mut items = vec![rest.item(scratch)?];
     while items.len() < BATCH_ITEMS_MAX && rest.skip([","]).is_some() {
-        items.push(rest.item()?);
+        items.push(rest.item(scratch)?);
     }
     rest.skip(["]", "}"])?;
     rest.skip_space();
@@ -26,7 +30,7 @@ pub(super) fn parse(body: &[u8]) -> Option<Vec<BatchItem<'_>>> {
 /// Returns the item of a valid put in the usual form, and `None` for any other body.
 pub(super) fn parse_one(body: &[u8]) -> Option<BatchItem<'_>> {
     let mut rest = Rest(str::from_utf8(body).ok()?);
-    let item = rest.item()?;
+    let item = rest.item(&mut Vec::new())?;
     rest.skip_space();
     rest.0.is_empty().then_some(item)
 }
@@ -50,23 +54,49 @@ struct Rest<'a>(&'a str);
 
 impl<'a> Rest<'a> {
     #[inline(always)]
-    fn item(&mut self) -> Option<BatchItem<'a>> {
+    fn item(&mut self, scratch: &mut Vec<u8>) -> Option<BatchItem<'a>> {
         self.skip(["{", "\"key\"", ":"])?;
         let key = self.key()?;
         self.skip([",", "\"value\"", ":"])?;
-        let value = self.string()?;
+        let value = self.value(scratch)?;
         self.skip(["}"])?;
         let is_valid = value.len() <= VALUE_BYTES_MAX;
-        is_valid.then(|| BatchItem { key: key.into(), content: Content::Text(value.into()), expiry: None })
+        is_valid.then(|| BatchItem { key: key.into(), content: Content::Text(value), expiry: None })
     }
 
     #[inline]
     fn key(&mut self) -> Option<&'a str> {
-        self.string().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()))
+        self.skip(["\""])?;
+        self.plain_text().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()))
     }
 
-    fn string(&mut self) -> Option<&'a str> {
+    #[inline]
+    fn value(&mut self, scratch: &mut Vec<u8>) -> Option<Cow<'a, str>> {
+        self.skip_space();
+        let quoted = self.0;
         self.skip(["\""])?;
+        match self.plain_text() {
+            Some(text) => Some(text.into()),
+            None => self.escaped_string(quoted, scratch).map(Cow::Owned),
+        }
+    }
+
+    /// Decodes the string with which `quoted` begins, and continues after it.
+    #[inline(never)]
+    fn escaped_string(&mut self, quoted: &'a str, scratch: &mut Vec<u8>) -> Option<String> {
+        let text = &quoted[1..];
+        if let Some((string, length)) = unescape(text.as_bytes(), scratch) {
+            self.0 = &text[length..];
+            return Some(string);
+        }
+        let mut strings = serde_json::Deserializer::from_str(quoted).into_iter();
+        let string = strings.next()?.ok()?;
+        self.0 = &quoted[strings.byte_offset()..];
+        Some(string)
+    }
+
+    /// Takes the text of a string without escapes, and its closing quote.
+    fn plain_text(&mut self) -> Option<&'a str> {
         let (text, rest) = self.0.split_at(find_escaped(self.0.as_bytes())?);
         self.0 = rest.strip_prefix('"')?;
         Some(text)
