@@ -13,6 +13,7 @@
 use std::rc::Rc;
 
 use super::local_read::{LocalRead, is_stale};
+use super::multi_read::KeyRead;
 use super::read_machine::ReadMachine;
 use super::small_key::SmallKey;
 use super::steps::Steps;
@@ -86,6 +87,8 @@ pub(crate) struct ReadOptions {
     pub after: Version,
     /// True if the read fails as overloaded unless the local replica has the key in memory.
     pub is_memory_only: bool,
+    /// True if the read may be held back until [`Coordinator::send_multi_read`], which the caller must then call.
+    pub is_one_of_many: bool,
 }
 
 /// One attempt at a read.
@@ -97,6 +100,8 @@ struct ReadRequest {
     local_unreadable: bool,
     /// The number of times that the read has been restarted.
     repeats: usize,
+    /// A replica that has failed in a multi-read of the key, and is therefore asked last.
+    suspect: Option<NodeId>,
 }
 
 impl PendingRead {
@@ -171,13 +176,13 @@ impl PendingRead {
 
 impl ReadOptions {
     pub(crate) fn any_version(needed: Required) -> ReadOptions {
-        ReadOptions { needed, after: Version::ZERO, is_memory_only: false }
+        ReadOptions { needed, after: Version::ZERO, is_memory_only: false, is_one_of_many: false }
     }
 }
 
 impl ReadRequest {
     fn of_client(options: ReadOptions) -> ReadRequest {
-        ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0 }
+        ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0, suspect: None }
     }
 
     /// A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
@@ -277,8 +282,8 @@ impl Coordinator {
         }
         let owner = core.shards.remote_owner(shard)?;
         self.waiting_reads.admit()?;
-        let ReadOptions { needed, after, is_memory_only } = options;
-        let kind = Batched::Read { client, hash, needed, after, is_memory_only };
+        let ReadOptions { needed, after, is_memory_only, is_one_of_many } = options;
+        let kind = Batched::Read { client, hash, needed, after, is_memory_only, is_one_of_many };
         core.shards.send_read(owner, kind, key);
         Ok(())
     }
@@ -344,6 +349,7 @@ impl Coordinator {
             options: ReadOptions::any_version(Required::Global(RequiredAcks { count: others, of: others + 1 })),
             local_unreadable: true,
             repeats: 0,
+            suspect: None,
         };
         self.start_read(core, client, key, hash, read_request);
     }
@@ -376,8 +382,14 @@ impl Coordinator {
     ) {
         let needed = Required::majority(core.replicas().replication_factor());
         let options = ReadOptions::any_version(needed);
-        let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0 };
+        let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0, suspect: None };
         self.start_read(core, reply_to, key, hash, read_request);
+    }
+
+    /// Reads a key that a multi-read has not settled.
+    pub(super) fn read_unsettled(&mut self, core: &mut Core, key: &[u8], read: &KeyRead, suspect: Option<NodeId>) {
+        let request = ReadRequest { suspect, ..ReadRequest::of_client(read.options) };
+        self.start_read(core, read.client, key, read.hash, request);
     }
 
     /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
@@ -413,6 +425,17 @@ impl Coordinator {
             || quorum.is_one() && is_sampled
             || may_check && self.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
+        let options = ReadOptions { is_one_of_many: false, ..read.options };
+        if read.options.is_one_of_many
+            && needed.is_majority()
+            && !(check_all || bootstrapping || self.waiting_reads.is_lowered())
+            && self.multi_reads.try_add(core, now, key, KeyRead::new(client, hash, options), targets, quorum)
+        {
+            return;
+        }
+        if let Some(node) = read.suspect {
+            suspect(targets, node);
+        }
         let mut steps = self.read_steps.take();
         let plan =
             read::ReadPlan { targets, after, own: has_local_replica.then_some(me), partial: bootstrapping, check_all };
@@ -427,7 +450,7 @@ impl Coordinator {
             purpose: read.purpose,
             key: key.into(),
             hash,
-            options: read.options,
+            options,
             has_rows,
             local_unreadable: read.local_unreadable,
             promise_check: core.replicas().promise_check_for(needed),
@@ -466,7 +489,7 @@ impl Coordinator {
 
     pub(super) fn restart_read(&mut self, core: &mut Core, pending: &PendingRead, repeats: usize) {
         let PendingRead { purpose, options, local_unreadable, .. } = *pending;
-        let read_request = ReadRequest { purpose, options, local_unreadable, repeats };
+        let read_request = ReadRequest { purpose, options, local_unreadable, repeats, suspect: None };
         self.start_read(core, pending.client, &pending.key, pending.hash, read_request);
     }
 
@@ -474,6 +497,7 @@ impl Coordinator {
     /// late as possible, because the other disks are likely to have a queue too. The budget of hedged requests does
     /// not protect those disks, since reads from memory add to it.
     pub(super) fn hedge_read(&mut self, core: &mut Core, ticket: u64, now: Instant) {
+        self.hedge_multi_read(core, ticket);
         if let Some(cluster) = &core.cluster
             && cluster.peers.latencies.are_reads_overloaded()
             && let Some(Pending::Read(pending)) = self.pending.get(ticket)
@@ -662,6 +686,15 @@ fn confine_to_zone(targets: &mut [Target], quorum: Quorum, after: Version, is_bo
     for (at, target) in targets.iter_mut().enumerate() {
         if !quorum.counts(at) && after == Version::ZERO || at == 0 && is_bootstrapping {
             target.state = PeerState::Down;
+        }
+    }
+}
+
+/// Has a replica that seems to be up asked last.
+fn suspect(targets: &mut [Target], node: NodeId) {
+    for target in targets {
+        if target.node == node && target.state == PeerState::Up {
+            target.state = PeerState::Suspect;
         }
     }
 }

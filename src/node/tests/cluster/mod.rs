@@ -31,6 +31,7 @@ mod large_values;
 mod latency;
 mod membership;
 mod monitoring;
+mod multi_reads;
 mod old_members;
 mod prefix_rules;
 mod ranges;
