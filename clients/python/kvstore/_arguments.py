@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime, timedelta
 from enum import Enum
+from functools import lru_cache
 from typing import Any, TypeVar
 from urllib.parse import quote_plus
 from uuid import UUID
@@ -77,10 +78,30 @@ def quoted(text: str) -> str:
     return text if _is_safe_in_query(text) else quote_plus(text)
 
 
+def as_query(query: Query) -> str:
+    """Leaves out the parameters without a value."""
+    return "&".join(
+        [
+            f"{name}={quoted(value.decode() if isinstance(value, bytes) else str(value))}"
+            for name, value in query.items()
+            if value is not None
+        ]
+    )
+
+
 def as_target(path: str, query: Query) -> str:
-    """Returns the path with those parameters that have a value."""
-    pairs = []
-    for name, value in query.items():
-        if value is not None:
-            pairs.append(f"{name}={quoted(value.decode() if isinstance(value, bytes) else str(value))}")
-    return f"{path}?{'&'.join(pairs)}"
+    return f"{path}?{as_query(query)}"
+
+
+@lru_cache(maxsize=256, typed=True)
+def as_options(
+    consistency: str,
+    condition: str | None = None,
+    ttl: Duration | None = None,
+    by: int | None = None,
+    minimum: int | None = None,
+    maximum: int | None = None,
+) -> str:
+    """Returns the query of a call for one key, without that key. A program has few such queries, so they are cached."""
+    query = {"by": by, "min": minimum, "max": maximum, "if": condition, "ttl": as_duration(ttl)}
+    return as_query(query | {"consistency": consistency})

@@ -42,8 +42,9 @@ class BlockingRuntime:
         time.sleep(seconds)  # noqa: ASYNC251
 
     async def wait(self, connections: Sequence[Connection], seconds: float) -> None:
-        awaited = [(sock, connection.event) for connection in connections for sock in connection.sockets]
-        if awaited:
+        if len(connections) == 1 and connections[0].sockets:
+            connections[0].block(seconds)
+        elif awaited := [(sock, connection.event) for connection in connections for sock in connection.sockets]:
             poll(awaited, seconds)
         else:
             await self.sleep(max(0, seconds))

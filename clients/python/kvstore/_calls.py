@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from datetime import datetime
 
 from ._arguments import (
@@ -16,6 +16,7 @@ from ._arguments import (
     as_item,
     as_key,
     as_moment,
+    as_options,
     as_target,
     quoted,
 )
@@ -37,7 +38,7 @@ _is_safe_in_path = re.compile(r"\w[\w.:-]*(/\w[\w.:-]*)*", re.ASCII).fullmatch
 async def get(self: BaseClient, key: Key, *, at: Moment | None = None) -> Row | None:
     """Returns the row of a key, now or `at` an earlier moment, or None if it has no value."""
     key = as_key(key)
-    target = f"/get?key={quoted(key)}&consistency={quoted(self._consistency)}"
+    target = f"/get?key={quoted(key)}&{as_options(self._consistency)}"
     if at is not None:
         target += f"&at={quoted(str(as_moment(at)))}"
     try:
@@ -77,7 +78,7 @@ async def put(
         path, body = f"/kv/{key}", data
     else:
         path, body = "/put", _write_item(key, data).encode()
-    target = as_target(path, {"if": condition, "ttl": as_duration(ttl), "consistency": self._consistency})
+    target = f"{path}?{as_options(self._consistency, condition, ttl)}"
     locked_keys = [key] if condition is not None or ttl == "keep" else []
     request = Request(target, body, True, locked_keys, idempotency_key)
     return (await _write(self, request)).version()
@@ -85,7 +86,7 @@ async def put(
 
 async def delete(self: BaseClient, key: Key, condition: str | None = None, idempotency_key: str | None = None) -> None:
     key = as_key(key)
-    target = as_target("/delete", {"key": key, "if": condition, "consistency": self._consistency})
+    target = f"/delete?key={quoted(key)}&{as_options(self._consistency, condition)}"
     await _write(self, Request(target, b"", True, [] if condition is None else [key], idempotency_key))
 
 
@@ -120,9 +121,8 @@ async def incr(
     idempotency_key: str | None = None,
 ) -> int:
     """Adds to a counter, and returns its new value. `ttl` applies only if this creates the counter."""
-    query: Json = {"key": as_key(key), "by": by, "min": minimum, "max": maximum, "ttl": as_duration(ttl)}
-    query |= {"if": condition, "consistency": self._at_least_quorum()}
-    request = Request(as_target("/incr", query), b"", True, (), idempotency_key)
+    options = as_options(self._at_least_quorum(), condition, ttl, by, minimum, maximum)
+    request = Request(f"/incr?key={quoted(as_key(key))}&{options}", b"", True, (), idempotency_key)
     return int((await _write(self, request, is_increment=True)).body())
 
 
@@ -131,9 +131,9 @@ async def expire(
 ) -> str | None:
     """Sets a new expiry, or removes it with "none". Returns the new version, or None if the key has no value."""
     key = as_key(key)
-    query = {"key": key, "ttl": as_duration(ttl), "if": condition, "consistency": self._at_least_quorum()}
+    target = f"/expire?key={quoted(key)}&{as_options(self._at_least_quorum(), condition, ttl)}"
     try:
-        response = await _write(self, Request(as_target("/expire", query), b"", True, [key], idempotency_key))
+        response = await _write(self, Request(target, b"", True, [key], idempotency_key))
     except Error as error:
         if error.code == "not_found":
             return None
@@ -156,21 +156,26 @@ def _write_item(key: str, value: str | bytes) -> str:
     return f'{{"key":{json.encoder.encode_basestring_ascii(key)},"base64":"{as_base64(value)}"}}'
 
 
-async def _write(client: BaseClient, request: Request, is_increment: bool = False) -> Response:
+def _write(client: BaseClient, request: Request, is_increment: bool = False) -> Awaitable[Response]:
     """Sends a request that may write. If it can have a receipt, it is repeated after an unknown outcome too."""
     own_key = request.idempotency_key
     if own_key and not (own_key.isprintable() and max(own_key) <= "\xff"):
         raise ValueError("an idempotency key must consist of printable Latin-1 characters")
-    if request.is_write and client._receipts and (own_key is not None or request.locked_keys or is_increment):
-        repeats = request.repeats = Repeats(own_key, client._retry_for + client._timeout)
-        try:
-            return await client._send(request)
-        except Error as error:
-            # Only an answer that the receipt holds says anything about the other attempts.
-            if repeats.is_in_doubt and error.code not in SETTLING_CODES:
-                raise UnknownOutcome(f"an attempt has an unknown outcome, and then: {error}", error.code) from error
-            if error.code not in NO_RECEIPT_CODES:
-                raise
-        # A member runs a release without receipts, so the write must not be repeated.
-        request.repeats = None
+    if (is_increment or request.locked_keys or own_key is not None) and request.is_write and client._receipts:
+        return _write_once(client, request)
+    return client._send(request)
+
+
+async def _write_once(client: BaseClient, request: Request) -> Response:
+    repeats = request.repeats = Repeats(request.idempotency_key, client._retry_for + client._timeout)
+    try:
+        return await client._send(request)
+    except Error as error:
+        # Only an answer that the receipt holds says anything about the other attempts.
+        if repeats.is_in_doubt and error.code not in SETTLING_CODES:
+            raise UnknownOutcome(f"an attempt has an unknown outcome, and then: {error}", error.code) from error
+        if error.code not in NO_RECEIPT_CODES:
+            raise
+    # A member runs a release without receipts, so the write must not be repeated.
+    request.repeats = None
     return await client._send(request)

@@ -48,6 +48,8 @@ class Connection:
         self.sockets: list[socket.socket] = []
         # The next step waits for this event on any of the sockets.
         self.event = EVENT_WRITE
+        # This waits for input on the socket that has connected, where the system has poll.
+        self._poller: select.poll | None = None
         self._is_connected = False
         self.is_open = False
         self._owes_session = endpoint.has_tls
@@ -84,7 +86,7 @@ class Connection:
             try:
                 if isinstance(self.sockets[0], ssl.SSLSocket):
                     self.sockets[0].do_handshake()
-                self.is_open = True
+                self.is_open, self.event = True, EVENT_READ
             except WOULD_BLOCK as blocked:
                 self._wait_after(blocked, EVENT_READ)
         if not self.is_open and not self._addresses and time.monotonic() >= self.wake_at():
@@ -133,6 +135,9 @@ class Connection:
         if self._endpoint.has_tls:
             self.sockets = [self._endpoint.wrap(tcp)]
             _sockets.add(self.sockets[0])
+        if hasattr(select, "poll"):
+            self._poller = select.poll()
+            self._poller.register(self.sockets[0], select.POLLIN)
         self._is_connected = True
         self._active_at = time.monotonic()
 
@@ -183,6 +188,12 @@ class Connection:
         except OSError as error:
             self._prefetch_error = error
 
+    def block(self, seconds: float) -> bool:
+        """Waits for `event`, and returns whether it has come in time."""
+        if self._poller and self.event == EVENT_READ and 0 <= seconds <= WAIT_SECONDS_MAX:
+            return bool(self._poller.poll(seconds * 1000))
+        return poll([(sock, self.event) for sock in self.sockets], seconds)
+
     def is_inherited(self) -> bool:
         # A server that forks in C, as uWSGI does, may not run the hooks of os.register_at_fork.
         return self._pid != os.getpid()
@@ -192,7 +203,7 @@ class Connection:
             return False
         # The node may have closed the connection. A write sent there would have an unknown outcome.
         try:
-            return not (poll([(self.sockets[0], EVENT_READ)], 0) and self.receive())
+            return not (self.block(0) and self.receive())
         except OSError as error:
             if is_callers_timeout(error):
                 raise

@@ -18,7 +18,8 @@ class Exchange:
         self._timeout = timeout
         self._hooks = hooks
         self._runtime = runtime
-        self._unsent: bytes | memoryview = request.encoded(node, hooks.header_lines())
+        lines = hooks.header_lines() if hooks.fixed_lines is None else hooks.fixed_lines
+        self._unsent: bytes | memoryview = request.encoded(node, lines)
         # The second is when the exchange began, or a part of its response last arrived.
         self._began_at = self._waiting_since = now = time.monotonic()
         self._deadline = now + timeout
@@ -56,7 +57,11 @@ class Exchange:
         node.mark_answered(response.headers.get(b"date", b""))
         if not is_streaming:
             node.keep_idle(self.connection, response.keeps_alive)
-        return self._check_status()
+        if response.status != 200:
+            self._judge_refusal()
+        elif self._hooks.on_attempt:
+            self._report(None)
+        return True
 
     def _send(self) -> None:
         if not self._request.is_watch:
@@ -75,17 +80,15 @@ class Exchange:
         if self.node.pending.pop(self, None) is not None:
             self.node.pending[self] = self._waiting_since
 
-    def _check_status(self) -> bool:
-        if self.response.status == 200:
-            self._report(None)
-            return True
+    def _judge_refusal(self) -> None:
+        """Raises the error in the response, unless that is as good as a success."""
         error = error_of(self.response, self._request.is_write)
         self._report(error)
         if isinstance(error, Unavailable | UnknownOutcome):
             self.node.mark_failed()
         elif self._request is PROBE:
             # A proxy may refuse the path of a probe, and still pass the other requests on.
-            return True
+            return
         elif not error.code:
             # A proxy has answered in place of the node.
             self.node.mark_failed()

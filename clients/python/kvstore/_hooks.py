@@ -41,6 +41,7 @@ class Hooks:
         self._token = _authorization(token) if isinstance(token, str) and token else token or ""
         self._headers = headers if callable(headers) else _lines(headers or {})
         self.on_attempt = on_attempt
+        self.fixed_lines = None if callable(token) or callable(headers) else self.header_lines()
 
     def header_lines(self) -> str:
         """If a function fails, so does the attempt. Only an Error lets the caller learn about earlier attempts."""

@@ -91,7 +91,14 @@ class Node:
             self.close_idle()
 
     def take_connection(self) -> Connection:
-        return self._take_idle() or Connection(self._endpoint)
+        while True:
+            try:
+                connection = self.idle.pop()
+            except IndexError:
+                return Connection(self._endpoint)
+            if connection.is_reusable():
+                return connection
+            connection.close()
 
     def open_spare(self, runtime: Runtime) -> None:
         """Opens a connection in the background, unless one is idle or being opened."""
@@ -109,16 +116,6 @@ class Node:
         finally:
             self.keep_idle(connection, connection.is_open)
             self._is_opening_spare = False
-
-    def _take_idle(self) -> Connection | None:
-        while True:
-            try:
-                connection = self.idle.pop()
-            except IndexError:
-                return None
-            if connection.is_reusable():
-                return connection
-            connection.close()
 
     def keep_idle(self, connection: Connection, is_usable: bool) -> None:
         if is_usable and len(self.idle) < IDLE_CONNECTIONS_PER_NODE:
@@ -141,8 +138,9 @@ class Node:
             self.idle.popleft().close()
 
     def close_idle(self) -> None:
-        while connection := self._take_idle():
-            connection.close()
+        with suppress(IndexError):
+            while True:
+                self.idle.pop().close()
 
     def retire(self) -> None:
         """Closes the idle connections, and each of the others when its request has ended."""

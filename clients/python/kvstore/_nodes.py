@@ -51,8 +51,9 @@ class Nodes:
 
         While any call is overdue, only a recent answer counts: that call may wait for this node, even at another one.
         """
-        is_in_doubt = node.is_quiet() and any(other.is_overdue() for other in self.all)
-        return node.has_answered and not node.is_silent and not is_in_doubt
+        if node.is_silent or not node.has_answered:
+            return False
+        return not (node.is_quiet() and any(map(Node.is_overdue, self.all)))
 
     def prefer(self, node: Node) -> None:
         node.failed_at = -math.inf

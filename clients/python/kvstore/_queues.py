@@ -8,6 +8,7 @@ import math
 import os
 import threading
 import time
+from functools import lru_cache
 from weakref import WeakValueDictionary
 
 from ._errors import Unavailable
@@ -67,31 +68,36 @@ class Turn:
 
     def __init__(self, request: Request, cluster: object, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._of_keys: list[_Queue] = []
+        # Of the keys' queues, it waits only in the longest, and so holds up no other key meanwhile.
+        self._awaited: list[_Queue] = []
+        self._others: list[_Queue] = []
+        pid = os.getpid()
         if request.locked_keys:
             limit = TRANSACTIONS_PER_KEY if request.target.startswith("/txn") else REQUESTS_PER_KEY
-            self._of_keys = [_queue(cluster, key, limit) for key in sorted(set(request.locked_keys))]
-            self._of_keys.sort(key=_Queue.length, reverse=True)
-        self._of_all = [_queue(cluster, None, runtime.calls_max)] if runtime.calls_max else []
+            queues = [_queue(pid, id(cluster), key, limit) for key in sorted(set(request.locked_keys))]
+            queues.sort(key=_Queue.length, reverse=True)
+            self._awaited, self._others = queues[:1], queues[1:]
+        if runtime.calls_max:
+            self._awaited.append(_queue(pid, id(cluster), None, runtime.calls_max))
 
     async def wait(self, deadline: float) -> None:
-        """Of the keys' queues, it waits only in the longest, and so holds up no other key meanwhile."""
-        for queue in self._of_keys[:1] + self._of_all:
+        for queue in self._awaited:
             may_send = queue.join(self, self._runtime)
             if may_send and not await may_send.wait_for(deadline - time.monotonic()):
                 raise Unavailable("the request has waited too long behind others of this client")
-        for queue in self._of_keys[1:]:
+        for queue in self._others:
             queue.join(self, None)
 
     def end(self) -> None:
         """It may be called more than once."""
-        for queue in self._of_keys + self._of_all:
+        for queue in self._awaited + self._others:
             queue.leave(self)
 
 
-def _queue(cluster: object, key: str | None, limit: int) -> _Queue:
-    name = (os.getpid(), id(cluster), key, limit)
-    return _queues.get(name) or _queues.setdefault(name, _Queue(limit))
+@lru_cache(maxsize=64)
+def _queue(pid: int, cluster_id: int, key: str | None, limit: int) -> _Queue:
+    """The cache keeps the recent queues alive, which would otherwise be made anew for each call."""
+    return _queues.setdefault((pid, cluster_id, key, limit), _Queue(limit))
 
 
 class Patience:
@@ -114,7 +120,8 @@ class Patience:
         call then waits until it has proved patient.
         """
         now = time.monotonic()
+        if now >= self._learned_at + DEADLINES_REMEMBERED * self._deadline:
+            return 0
         left = started_at + self._deadline - queued_at
-        is_known = now < self._learned_at + DEADLINES_REMEMBERED * self._deadline
-        is_late = is_known and left > 0 and now - queued_at > QUEUE_SHARE * left
+        is_late = left > 0 and now - queued_at > QUEUE_SHARE * left
         return max(0, started_at + DEADLINES_OUTLASTED * self._deadline - now) if is_late else 0

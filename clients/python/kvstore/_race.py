@@ -46,7 +46,7 @@ class Race:
         self.asked.append(node)
         exchange = Exchange(node, self._request, self._timeout, self._hooks, self._runtime)
         self.exchanges.append(exchange)
-        self._has_connected |= exchange.is_first
+        self._has_connected = self._has_connected or exchange.is_first
         return exchange
 
     async def wait(self) -> Exchange | None:
@@ -64,7 +64,8 @@ class Race:
                     self.exchanges.remove(exchange)
                     self._note_failure(exchange.node, error)
                     return None
-                wake_at = min(wake_at, exchange.wake_at())
+                if (due_at := exchange.wake_at()) < wake_at:
+                    wake_at = due_at
                 connections.append(exchange.connection)
             now = time.monotonic()
             if now >= until:

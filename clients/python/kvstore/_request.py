@@ -1,6 +1,7 @@
 """A request, and what makes it safe to repeat a write."""
 
-import secrets
+import math
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -15,8 +16,8 @@ class Repeats:
     """The attempts of a write with an idempotency key. The nodes apply at most one, and give all the same answer."""
 
     def __init__(self, own_key: str | None, seconds: float) -> None:
-        self._key = secrets.token_hex(16) if own_key is None else own_key
-        self._seconds = min(seconds, UNTIL_SECONDS_MAX) if own_key is None else UNTIL_SECONDS_MAX
+        self._key = os.urandom(16).hex() if own_key is None else own_key
+        self._seconds = seconds if own_key is None and seconds < UNTIL_SECONDS_MAX else UNTIL_SECONDS_MAX
         self._until_ms = 0
         # True once an attempt may have been applied without the client's knowledge, or may still be.
         self.is_in_doubt = False
@@ -24,7 +25,7 @@ class Repeats:
     def header_lines(self, node: Node) -> str:
         """The time limit stays fixed once an attempt is in doubt, so that none can outlast that one's receipt."""
         if not self.is_in_doubt:
-            self._until_ms = round(1000 * (node.clock() + self._seconds))
+            self._until_ms = math.ceil(1000 * (node.clock() + self._seconds))
         return f"Idempotency-Key: {self._key}\r\nX-KV-Until: {self._until_ms}\r\n"
 
     def as_retry(self, error: UnknownOutcome) -> Unavailable:

@@ -41,7 +41,12 @@ def parse_rows(ndjson: bytes) -> list[Row]:
     # One array is parsed several times as fast as its lines.
     lines = json.loads("[" + ndjson.decode().rstrip().replace("\n", ",") + "]")
     return [
-        Row(line["key"], value_of(line), line["version"], _ttl(line["ends"], now) if "ends" in line else None)
+        Row(
+            line["key"],
+            line["value"].encode() if "value" in line else value_of(line),
+            line["version"],
+            _ttl(line["ends"], now) if "ends" in line else None,
+        )
         for line in lines
         if "key" in line
     ]
