@@ -155,7 +155,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...O
 		return "", err
 	}
 	r.query.Del("key")
-	r.body = putBody(key, value)
+	r.setValue(key, value)
 	return c.writeVersion(ctx, r)
 }
 

@@ -11,7 +11,7 @@ import (
 type Attempt struct {
 	// Node is the host and port of the node.
 	Node string
-	// Path is that of the request, such as /get, or /ready for the client's own probes.
+	// Path is that of the request, such as /get, or /ready for the client's own probes. It never has a key.
 	Path string
 	// Duration includes connecting. That of a watch ends with the head of its response.
 	Duration time.Duration

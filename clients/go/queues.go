@@ -32,14 +32,14 @@ func (s semaphore) tryAcquire() bool {
 	}
 }
 
-func (s semaphore) acquire(ctx context.Context, giveUp <-chan time.Time) error {
+func (s semaphore) acquire(ctx context.Context, giveUpAt time.Time) error {
 	if s.tryAcquire() {
 		return nil
 	}
 	select {
 	case s <- struct{}{}:
 		return nil
-	case <-giveUp:
+	case <-time.After(time.Until(giveUpAt)):
 		return errQueued
 	case <-ctx.Done():
 		return ctx.Err()
@@ -87,8 +87,7 @@ func (q *queues) waitMax(ctx context.Context) time.Duration {
 
 // enter waits until a request may be sent. Further calls of leave do nothing.
 func (q *queues) enter(ctx context.Context, r *request, timeout time.Duration) (leave func(), failure *Error) {
-	giveUp := time.NewTimer(min(timeout, q.waitMax(ctx)))
-	defer giveUp.Stop()
+	giveUpAt := time.Now().Add(min(timeout, q.waitMax(ctx)))
 	joined := q.join(r)
 	var held []semaphore
 	var hasLeft atomic.Bool
@@ -108,7 +107,7 @@ func (q *queues) enter(ctx context.Context, r *request, timeout time.Duration) (
 		awaited = []semaphore{joined[0].turns, q.all}
 	}
 	for _, s := range awaited {
-		if err := s.acquire(ctx, giveUp.C); err != nil {
+		if err := s.acquire(ctx, giveUpAt); err != nil {
 			if at := now(); err == errQueued {
 				q.expiredAt.Store(&at)
 			}
@@ -127,6 +126,9 @@ func (q *queues) enter(ctx context.Context, r *request, timeout time.Duration) (
 
 // join counts a request in the queues of its keys, and returns them, the longest first.
 func (q *queues) join(r *request) []*keyQueue {
+	if len(r.lockedKeys) == 0 {
+		return nil
+	}
 	limit := writesPerKey
 	if r.path == "/txn" {
 		limit = transactionsPerKey

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strconv"
 	"time"
 )
@@ -16,12 +17,20 @@ import (
 // Room for an answer is allocated at once up to this length. A longer one gets it as its bytes arrive.
 const trustedLengthMax = 16 << 20
 
+// From this size on, a value is sent as it is, because base64 would cost more than the rest of the call.
+const largeValueBytes = 4096
+
+// A proxy may rewrite a path with other characters, empty segments, or segments of dots.
+var safeInPath = regexp.MustCompile(`^\w[\w.:-]*(/\w[\w.:-]*)*$`)
+
 // A request can be sent to any node.
 type request struct {
-	path   string
-	query  url.Values
-	header http.Header
-	// body is JSON, or nil.
+	path string
+	// pathKey follows the path, if that is /kv/.
+	pathKey string
+	query   url.Values
+	header  http.Header
+	// body is JSON, the value for /kv/, or nil.
 	body    []byte
 	isWrite bool
 	// isWatch is true if a successful response is a stream, which the caller reads.
@@ -37,7 +46,7 @@ var readyRequest = &request{path: "/ready"}
 // toHTTP adds the request's own headers to those that it is given.
 func (r *request) toHTTP(host string, header http.Header) *http.Request {
 	out := &http.Request{Method: http.MethodGet, Header: header}
-	out.URL = &url.URL{Host: host, Path: r.path, RawQuery: r.query.Encode()}
+	out.URL = &url.URL{Host: host, Path: r.path + r.pathKey, RawQuery: r.query.Encode()}
 	maps.Copy(out.Header, r.header)
 	if r.isWrite || r.body != nil {
 		out.Method = http.MethodPost
@@ -52,6 +61,19 @@ func (r *request) toHTTP(host string, header http.Header) *http.Request {
 func toJSON(value any) []byte {
 	text, _ := json.Marshal(value)
 	return text
+}
+
+// setValue completes a request to /put, whose options have been applied.
+func (r *request) setValue(key string, value []byte) {
+	if len(value) < largeValueBytes || !safeInPath.MatchString(key) {
+		r.body = putBody(key, value)
+		return
+	}
+	r.path, r.pathKey, r.body = "/kv/", key, value
+	if r.needsReceipt() {
+		// A hedge that has lost may still read the body when the caller has its slice back.
+		r.body = bytes.Clone(value)
+	}
 }
 
 // putBody encodes the value in place. Package json would copy it several times, and search it for bytes to escape.

@@ -127,5 +127,6 @@ class Exchange:
 
     def _report(self, error: Error | None) -> None:
         if on_attempt := self._hooks.on_attempt:
-            path = self._request.target.partition("?")[0]
+            target = self._request.target
+            path = "/kv/" if target.startswith("/kv/") else target.partition("?")[0]
             report(on_attempt, Attempt(self.node.name, path, time.monotonic() - self._began_at, error))

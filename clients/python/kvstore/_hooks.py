@@ -26,7 +26,7 @@ log = logging.getLogger("kvstore")
 
 @dataclass(frozen=True)
 class Attempt:
-    """One request to one node. `error` is None if the status was 200. A probe has the path "/ready"."""
+    """One request to one node. `error` is None for the status 200. `path` has no key, and is "/ready" for a probe."""
 
     node: str
     path: str

@@ -23,7 +23,7 @@ const RESERVED_HEADERS: [&str; 5] =
 pub struct Attempt<'a> {
     /// The host and port of the node.
     pub node: &'a str,
-    /// The path of the request, such as `/get`, or `/ready` for the client's own probes.
+    /// The path of the request, such as `/get`, or `/ready` for the client's own probes. It never has a key.
     pub path: &'a str,
     /// The time that it has taken, with connecting. That of a watch ends with the head of its response.
     pub duration: Duration,

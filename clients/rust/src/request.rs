@@ -15,6 +15,8 @@ use crate::repeats::Repeats;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
     pub(crate) path: &'static str,
+    /// Follows the path, if that is `/kv/`.
+    pub(crate) path_key: String,
     query: BTreeMap<&'static str, String>,
     body: Bytes,
     pub(crate) is_write: bool,
@@ -70,15 +72,15 @@ impl Request {
         self.is_write && (!self.locked_keys.is_empty() || self.path == "/incr" || self.idempotency_key.is_some())
     }
 
-    pub(crate) fn with_body(mut self, json: impl Into<Bytes>) -> Request {
-        self.body = json.into();
+    pub(crate) fn with_body(mut self, body: impl Into<Bytes>) -> Request {
+        self.body = body.into();
         self
     }
 
     /// Adds the request's own headers to those that it is given.
     pub(crate) fn to_http(&self, mut headers: HeaderMap) -> Result<hyper::Request<Full<Bytes>>, Error> {
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.query).finish();
-        let mut http = hyper::Request::builder().uri(format!("{}?{query}", self.path));
+        let mut http = hyper::Request::builder().uri(format!("{}{}?{query}", self.path, self.path_key));
         if self.is_write || !self.body.is_empty() {
             // hyper leaves out a length of 0, which some proxies require of a POST.
             headers.insert(CONTENT_LENGTH, self.body.len().into());

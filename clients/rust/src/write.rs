@@ -12,6 +12,9 @@ use crate::options::encode_time;
 use crate::request::Request;
 use crate::{Client, Condition, Error, Item, Ttl, transaction};
 
+/// From this size on, a value is sent as it is, because base64 would cost more than the rest of the call.
+const LARGE_VALUE_BYTES: usize = 4096;
+
 /// A call of [`Client::put`], which is sent when it is awaited.
 #[derive(Clone, Debug)]
 #[must_use = "a write does nothing unless it is awaited"]
@@ -25,8 +28,14 @@ pub struct Put {
 
 impl Put {
     pub(crate) fn new(client: &Client, key: &str, value: Result<impl AsRef<[u8]>, Error>) -> Self {
-        let request = client.write("/put");
-        let body = value.map(|value| put_body(key, value.as_ref()));
+        let mut request = client.write("/put");
+        let body = value.map(|value| match value.as_ref() {
+            large if large.len() >= LARGE_VALUE_BYTES && is_safe_in_path(key) => {
+                (request.path, request.path_key) = ("/kv/", key.to_owned());
+                large.to_vec()
+            }
+            other => put_body(key, other),
+        });
         Self { client: client.clone(), request, key: key.to_owned(), body }
     }
 
@@ -64,6 +73,13 @@ impl IntoFuture for Put {
             answer.version().map_err(Error::unknown_outcome)
         })
     }
+}
+
+/// A proxy may rewrite a path with other characters, empty segments, or segments of dots.
+fn is_safe_in_path(key: &str) -> bool {
+    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    key.split('/')
+        .all(|segment| segment.starts_with(is_word) && segment.chars().all(|c| is_word(c) || ".:-".contains(c)))
 }
 
 /// Encodes the value in place. `serde_json` would copy it several times, and search it for bytes to escape.

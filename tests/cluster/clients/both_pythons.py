@@ -76,14 +76,6 @@ class BothClients:
             self.assertEqual([kv.get("a").value, kv.get("a").value], [b"1", b"1"])
             self.assertEqual(len(set(server.clients)), 3)
 
-    def test_large_values_keep_their_keys_and_options(self):
-        value = bytes(range(256)) * 100
-        for key in [f"{self.key}/{end}" for end in ["a.b/c", "../a", "a//b", "a/", "a?b", "é"]]:
-            version = self.kv.put(key, value, "absent", ttl="1h")
-            row = self.kv.get(key)
-            self.assertEqual((row.value, row.version, row.ttl > 3000), (value, version, True))
-            self.assertRaises(ConditionFailed, self.kv.put, key, value, "absent")
-
     def test_a_token_that_fails_hides_no_unknown_outcome(self):
         def token():
             if server.calls:

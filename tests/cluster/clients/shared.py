@@ -123,6 +123,18 @@ def keys_and_values_are_exact(Client, prefix):
     assert [row.key for row in kv.scan(f"{prefix}/", start=f"{prefix}/1")] == keys[1:]
 
 
+def large_values_keep_their_keys_and_options(Client, prefix):
+    hooks, value = Hooks(CERTIFICATES, TOKEN), bytes(range(256)) * 100
+    kv = Client(NODES, hooks=hooks)
+    for key in [f"{prefix}/{end}" for end in ["a.b/c:d-e", "../a", "a//b", "a/", "a?b", "a%2Fb", "a\n", "é"]]:
+        version = kv.put(key, value, condition="absent", ttl="1h")
+        row = kv.get(key)
+        assert (row.value, row.version) == (value, version) and row.ttl > 3000
+        with raises(ConditionFailed):
+            kv.put(key, value, condition="absent")
+    assert {path for _, path, *_ in hooks.attempts()} <= {"/ready", "/get", "/put", "/kv/"}
+
+
 def a_scan_pages_from_the_longest_start(Client, prefix):
     kv = Client(NODES, TOKEN)
     keys = [f"{prefix}/{'é' * 2040}{number}" for number in range(4)]
@@ -1369,6 +1381,7 @@ def gateways():
 def calls():
     scenarios = [
         keys_and_values_are_exact,
+        large_values_keep_their_keys_and_options,
         a_scan_pages_from_the_longest_start,
         a_scan_pages_within_the_longest_prefix,
         a_scan_continues_within_a_long_prefix,
