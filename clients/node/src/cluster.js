@@ -330,7 +330,10 @@ export class Cluster {
       while (true) {
         const winner = await race.wait();
         if (winner) {
-          await winner.answer;
+          // After a hedge, the winner's error must reach the catch below.
+          if (race.asked.length > 1) {
+            await winner.answer;
+          }
           return winner;
         }
         if (race.exchanges.size === 0) {
