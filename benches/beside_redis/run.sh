@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # benches/beside_redis/run.sh PROGRAM prints the CPU time that our Go and Rust clients spend on a call, beside go-redis
-# and redis-rs. It needs .ci/install, openssl, and apt install golang-gopkg-redis.v5-dev.
+# and redis-rs. It needs .ci/install, openssl, and apt, with which it fetches go-redis.
 set -euo pipefail
 program=$(realpath "${1:?usage: run.sh PROGRAM}")
 cd "$(dirname "$0")/../.."
 PATH=$PATH:$PWD/target/conda/go/bin:$PWD/target/conda/sources/bin
 built=$PWD/target/beside-redis
-node_port=18581 valkey_port=18582 valkey_tls_port=18583
+node_port=21581 valkey_port=21582 valkey_tls_port=21583
 
 cargo build --quiet --release --locked --manifest-path benches/beside_redis/rust/Cargo.toml --target-dir "$built"
-GO111MODULE=off GOPATH=/usr/share/gocode CGO_ENABLED=0 \
+[ -d target/go-redis ] || benches/beside_redis/fetch_go_redis.sh
+GO111MODULE=off GOPATH=$PWD/target/go-redis CGO_ENABLED=0 \
     go build -C benches/beside_redis/go -buildvcs=false -gcflags=all=-lang=go1.23 -o "$built/go"
 
 # In memory, a put waits for no disk, as in Valkey.

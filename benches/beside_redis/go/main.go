@@ -12,13 +12,14 @@ import (
 	"syscall"
 	"time"
 
-	"gopkg.in/redis.v5"
+	// Without modules, the path of version 9 has no suffix.
+	"github.com/redis/go-redis"
 
 	"../../../clients/go"
 )
 
 // The clients take turns, so that a busy machine slows both alike.
-const turns = 5
+const turns = 15
 
 func main() {
 	if len(os.Args) < 3 {
@@ -39,10 +40,10 @@ func main() {
 		key, value := fmt.Sprint("bench/", size.bytes), slices.Repeat([]byte("v"), size.bytes)
 		compare(fmt.Sprintf("%s | put | %d", transport, size.bytes), size.calls,
 			func() { must(ours.Put(ctx, key, value)) },
-			func() { must(theirs.Set(key, value, 0).Result()) })
+			func() { must(theirs.Set(ctx, key, value, 0).Result()) })
 		compare(fmt.Sprintf("%s | get | %d", transport, size.bytes), size.calls,
 			func() { must(ours.Get(ctx, key)) },
-			func() { must(theirs.Get(key).Bytes()) })
+			func() { must(theirs.Get(ctx, key).Bytes()) })
 	}
 }
 
@@ -53,7 +54,7 @@ func compare(name string, calls int, ours, theirs func()) {
 		theirTimes = append(theirTimes, microsecondsPerCall(theirs, calls))
 	}
 	our, their := median(ourTimes), median(theirTimes)
-	fmt.Printf("| Go | %s | %.1f | %.1f | %.1f |\n", name, our, their, our/their)
+	fmt.Printf("| Go | %s | %.1f | %.1f | %.2f |\n", name, our, their, our/their)
 }
 
 func microsecondsPerCall(call func(), calls int) float64 {

@@ -10,7 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 type Fallible<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The clients take turns, so that a busy machine slows both alike.
-const TURNS: usize = 5;
+const TURNS: usize = 15;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Fallible {
@@ -56,7 +56,7 @@ async fn compare(
         times[1].push(time_per_call(&mut theirs, calls).await?);
     }
     let [our, their] = times.map(|mut times| times.select_nth_unstable(TURNS / 2).1.as_secs_f64() * 1e6);
-    println!("| Rust | {name} | {our:.1} | {their:.1} | {:.1} |", our / their);
+    println!("| Rust | {name} | {our:.1} | {their:.1} | {:.2} |", our / their);
     Ok(())
 }
 
