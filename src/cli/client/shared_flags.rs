@@ -110,7 +110,9 @@ impl Repeats {
             None if self.no_receipt => Receipts::Off,
             None => Receipts::RandomKeys,
         };
-        Ok(connection.client()?.with_receipts(receipts))
+        let mut client = connection.client()?;
+        client.set_receipts(receipts);
+        Ok(client)
     }
 }
 

@@ -29,8 +29,8 @@ pub(crate) enum Receipts {
 }
 
 impl Client {
-    pub(crate) fn with_receipts(self, receipts: Receipts) -> Client {
-        Client { receipts, ..self }
+    pub(crate) fn set_receipts(&mut self, receipts: Receipts) {
+        self.receipts = receipts;
     }
 
     /// Sends a write, and repeats it if it gets an idempotency key. A plain put or deletion gets no random one.

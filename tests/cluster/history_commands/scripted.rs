@@ -105,6 +105,30 @@ fn a_write_in_doubt_is_sent_again() {
 }
 
 #[test]
+fn a_write_that_has_made_its_own_repeat_fail_is_no_conflict() {
+    static PUTS: AtomicUsize = AtomicUsize::new(0);
+    /// The key has a tombstone until the first put, whose answer is lost.
+    fn answer(target: &str, value_then: &str) -> Option<String> {
+        if target.starts_with("/kv/") {
+            let is_first = PUTS.fetch_add(1, Ordering::Relaxed) == 0;
+            let (status, body) = if is_first {
+                (503, r#"{"error":"unknown","outcome":"unknown"}"#)
+            } else {
+                (412, r#"{"error":"unmatched"}"#)
+            };
+            return Some(response(status, "Connection: close", body));
+        }
+        target.starts_with("/get").then(|| match PUTS.load(Ordering::Relaxed) {
+            0 => response(404, &format!("X-KV-Version: {DELETED}"), r#"{"error":"not_found"}"#),
+            _ => response(200, &format!("X-KV-Version: {NOW}"), value_then),
+        })
+    }
+    revert(&format!("-to {TO}"), |target| answer(target, "good")).exits(0).says("1 restored");
+    PUTS.store(0, Ordering::Relaxed);
+    assert_eq!(revert(&format!("-to {TO}"), |target| answer(target, "other")).exits(1).out(), "conflict k\n");
+}
+
+#[test]
 fn a_write_that_stays_in_doubt_is_named() {
     let ended = revert(&format!("-timeout 1s -to {TO}"), |target| {
         let unknown = r#"{"error":"unknown","outcome":"unknown"}"#;

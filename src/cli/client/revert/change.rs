@@ -6,7 +6,7 @@ use super::snapshot::{Row, Value};
 use crate::base::condition::Condition;
 use crate::base::version::Version;
 use crate::http::Method;
-use crate::remote::client::{Client, Error, Kind, RequestKind, Ttl, WriteOptions, key_target, put_parameter};
+use crate::remote::client::{Client, Error, Kind, Receipts, RequestKind, Ttl, WriteOptions, key_target, put_parameter};
 
 /// A key that differs between the two snapshots.
 pub(super) struct Change {
@@ -142,6 +142,32 @@ impl Change {
 
     /// Returns false if the condition is false.
     fn write(&self, nodes: &mut Client, condition: Condition) -> Result<bool, Error> {
+        if condition == Condition::Absent {
+            return self.send(nodes, condition, Receipts::RandomKeys);
+        }
+        // A receipt costs a transaction, and a write that requires a version takes effect only once without it.
+        match self.send(nodes, condition, Receipts::Off) {
+            Err(error) if error.kind == Kind::Unknown => {
+                self.repeat(nodes, condition).map_err(|error| Error { kind: Kind::Unknown, ..error })
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Repeats a write that is in doubt. The first attempt may be what has made its condition false.
+    fn repeat(&self, nodes: &mut Client, condition: Condition) -> Result<bool, Error> {
+        if self.send(nodes, condition, Receipts::RandomKeys)? {
+            return Ok(true);
+        }
+        let current = match nodes.read(key_target("/get", self.key.as_bytes()), None) {
+            Err(Error { kind: Kind::NotFound, .. }) => None,
+            response => Some(response?.body),
+        };
+        Ok(current.as_ref() == self.wanted.as_ref().map(|value| &value.bytes))
+    }
+
+    fn send(&self, nodes: &mut Client, condition: Condition, receipts: Receipts) -> Result<bool, Error> {
+        nodes.set_receipts(receipts);
         let ttl = self.wanted.as_ref().map(|value| value.expiry_ms.map_or(Ttl::Remove, Ttl::EndsAt));
         let options = WriteOptions { condition: Some(condition), if_present: false, ttl };
         is_found(match &self.wanted {
