@@ -1,7 +1,9 @@
-//! Runs the commands of the tutorial in one shell, and compares their output with the page.
+//! Runs the commands of the tutorial in one shell, and compares their output with the page. Its Python program
+//! then runs on the cluster that they leave.
 
 use super::blocks;
 use super::sandbox::Sandbox;
+use crate::cluster::applications::has_python;
 
 const END_OF_BLOCK: &str = "END-OF-BLOCK";
 
@@ -75,4 +77,19 @@ fn the_tutorial_prints_what_it_shows() {
     for (block, printed) in blocks.iter().zip(outputs) {
         assert!(is_as_shown(printed, &block.output), "{block:#?} printed\n{printed}");
     }
+    if has_python() {
+        assert_eq!(run_python_program(&mut sandbox), "b'18'\n100");
+    }
+}
+
+/// Returns what the program prints, followed by the report that it has written.
+fn run_python_program(sandbox: &mut Sandbox) -> String {
+    let (_, rest) = include_str!("../../../docs/tutorial.md").split_once("```python\n").expect("a program");
+    let (program, _) = rest.split_once("```").expect("the block ends");
+    std::fs::write(sandbox.home("service.py"), program).expect("the directory is writable");
+    let root = env!("CARGO_MANIFEST_DIR");
+    sandbox.run_ok(&format!(
+        "PYTHONPATH='{root}/clients/python:{root}/target/python-packages' python3 -B ~/service.py
+        kvstore get report/total"
+    ))
 }
