@@ -34,7 +34,7 @@ use crate::wire::protocol::paxos::PaxosMessage;
 type RequestMask = u64;
 
 /// How long a core does without multi-reads after one has left most of its keys unsettled. Such keys, which are usually
-/// on disk, take a round trip more than ordinary reads.
+/// on disk, take a lookup or a round trip more than ordinary reads.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The multi-reads of one core that are not in flight.
@@ -55,7 +55,8 @@ pub(super) struct MultiRead {
     agreement: Agreement,
     requests: Vec<Request>,
     unanswered: RequestMask,
-    unsettled_keys: usize,
+    /// The keys that the replicas have agreed on, less those that have needed an ordinary read after all.
+    gain: isize,
     /// Holds the epoch watermark of the links back while the read is in flight.
     placement: Option<Rc<Placement>>,
 }
@@ -123,12 +124,20 @@ impl MultiReads {
         } else if !is_local {
             multi.agreement.add_key(peer_count, None);
         } else if !core.shards.read_settled(key, read.hash, |row| multi.agreement.add_key(peer_count, Some(row))) {
+            multi.gain -= 1;
             return false;
         }
         multi.unanswered |= read.requests;
         multi.keys.push(Row { key, entry: NO_ENTRY });
         multi.reads.push(read);
         true
+    }
+
+    fn finish(&mut self, core: &Core, multi: Box<MultiRead>) {
+        if multi.gain < 0 {
+            self.paused_until = core.now() + PAUSE;
+        }
+        self.spares.put_back(multi);
     }
 }
 
@@ -157,7 +166,7 @@ impl MultiRead {
     }
 
     fn key(&self, at: usize) -> &[u8] {
-        self.keys.get(at).expect("each read has a key").key
+        self.keys.key(at).expect("each read has a key")
     }
 
     fn unanswered_requests(&self) -> impl Iterator<Item = usize> + use<> {
@@ -179,7 +188,7 @@ impl Reusable for Box<MultiRead> {
         self.agreement.clear();
         self.requests.clear();
         self.unanswered = 0;
-        self.unsettled_keys = 0;
+        self.gain = 0;
         self.placement = None;
     }
 
@@ -194,7 +203,7 @@ impl Coordinator {
     #[inline]
     pub(crate) fn send_multi_read(&mut self, core: &mut Core, client_core: usize) {
         match self.multi_reads.unsent.take() {
-            Some(multi) if multi.reads.is_empty() => self.multi_reads.spares.put_back(multi),
+            Some(multi) if multi.reads.is_empty() => self.multi_reads.finish(core, multi),
             Some(multi) => self.send_requests(core, multi, client_core),
             None => {}
         }
@@ -250,17 +259,14 @@ impl Coordinator {
         };
         multi.unanswered &= !(1 << request);
         for at in self.answer_agreed(core, &mut multi, request, &entries) {
-            multi.unsettled_keys += usize::from(failed.is_none());
+            multi.gain -= isize::from(failed.is_none());
             self.read_unsettled(core, multi.key(at), &multi.reads[at], failed);
         }
         if multi.unanswered != 0 {
             return self.pending.put_back(ticket, Pending::MultiRead(multi));
         }
-        if 2 * multi.unsettled_keys > multi.reads.len() {
-            self.multi_reads.paused_until = core.now() + PAUSE;
-        }
         self.pending.free(ticket);
-        self.multi_reads.spares.put_back(multi);
+        self.multi_reads.finish(core, multi);
     }
 
     /// Applies the entries with which a request was answered, and returns the indexes of the reads that they unsettle.
@@ -274,6 +280,7 @@ impl Coordinator {
                 Verdict::Nothing => {}
                 Verdict::Unsettled => unsettled.push(at),
                 Verdict::Agreed(entry) => {
+                    multi.gain += 1;
                     newest = newest.max(entry.unwrap_or(NO_ENTRY).version);
                     let client = multi.reads[at].client;
                     if !batch.answers.try_push(request_id_of(client), entry) {
