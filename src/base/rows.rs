@@ -109,6 +109,13 @@ impl Rows {
         self.spans.get(at).map(|span| self.row_at(span))
     }
 
+    /// Returns the key of the row at index `at`.
+    #[inline]
+    pub(crate) fn key(&self, at: usize) -> Option<&[u8]> {
+        let span = self.spans.get(at)?;
+        Some(&self.bytes[span.start..][..span.key_len as usize])
+    }
+
     #[must_use]
     pub(crate) fn last(&self) -> Option<Row<'_>> {
         self.spans.last().map(|span| self.row_at(span))

@@ -387,7 +387,7 @@ impl Position<'_> {
 
 impl Stream {
     /// Returns the current row.
-    #[inline]
+    #[inline(always)] // A call would return the row through memory.
     fn front(&self) -> Option<Row<'_>> {
         self.page.get(self.at).or_else(|| self.following.get(0))
     }
@@ -409,9 +409,10 @@ impl Stream {
         }
     }
 
+    #[inline(always)] // The tournament compares positions twice for each row.
     fn position(&self) -> Position<'_> {
-        match (self.front(), &self.upto) {
-            (Some(row), _) => Position::At(row.key, KeyState::Row),
+        match (self.page.key(self.at).or_else(|| self.following.key(0)), &self.upto) {
+            (Some(key), _) => Position::At(key, KeyState::Row),
             (None, _) if self.phase == Phase::Ended => Position::Ended,
             (None, Some(upto)) => Position::At(upto, KeyState::Examined),
             (None, None) => Position::NotStarted,

@@ -304,6 +304,7 @@ pub(crate) struct MemtableCursor {
     /// The number of entries that are read ahead at once, which amortises the descent into the tree.
     refill: usize,
     direction: Direction,
+    prefetches_values: bool,
 }
 
 /// A cursor that has used up its entries reads twice as many ahead, up to this number.
@@ -323,6 +324,7 @@ impl MemtableCursor {
             at: 0,
             refill,
             direction: Direction::Forward,
+            prefetches_values: true,
         }
     }
 
@@ -334,6 +336,16 @@ impl MemtableCursor {
     /// Goes to the first key >= `key` or, in reverse, to the last key < `key`.
     pub(super) fn seek_boundary(&mut self, key: &[u8]) {
         self.seek(self.bound_at(key));
+    }
+
+    /// Says whether the reader needs the values, as it does by default. If not, they are not prefetched.
+    pub(super) fn with_values(self, prefetches_values: bool) -> MemtableCursor {
+        MemtableCursor { prefetches_values, ..self }
+    }
+
+    #[inline]
+    fn prefetch(&self, slot: &Slot) {
+        if self.prefetches_values { slot.prefetch_row() } else { slot.prefetch_key() }
     }
 
     /// Returns the bound of the keys that come after `boundary` in the cursor's direction.
@@ -394,7 +406,7 @@ impl MemtableCursor {
         self.ahead.refill(slots, ids, self.refill);
         self.at = 0;
         for slot in self.ahead.as_slice().iter().take(PREFETCH_DISTANCE + 1) {
-            slot.prefetch_row();
+            self.prefetch(slot);
         }
     }
 
@@ -418,7 +430,7 @@ impl MemtableCursor {
         self.at += 1;
         let ahead = self.ahead.as_slice();
         if let Some(slot) = ahead.get(self.at + PREFETCH_DISTANCE) {
-            slot.prefetch_row();
+            self.prefetch(slot);
         } else if self.at >= ahead.len() {
             self.resume();
         }

@@ -325,7 +325,8 @@ impl Store {
             state
                 .memtables()
                 .filter(|memtable| memtable.borrow().max_version().hlc >= bounds.since)
-                .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill).with_direction(direction))),
+                .map(|memtable| MemtableCursor::new(memtable, refill).with_direction(direction))
+                .map(|cursor| Source::Memtable(cursor.with_values(request.range.projection == Projection::Values))),
         );
         sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {
             let rows = state.levels.expected_rows(rows_max, table.meta().entries);

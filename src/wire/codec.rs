@@ -11,6 +11,7 @@ use crate::base::limits::{
     KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::record::{Entry, Row, State};
+use crate::base::rows::Rows;
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 
@@ -49,11 +50,11 @@ pub(super) fn read_slices(cursor: &mut Cursor<'_>, present: bool) -> Result<Opti
     present.then(|| read_array::<SLICES_BYTES>(cursor).map(read)).transpose()
 }
 
-pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
+pub(super) fn put_rows<'a>(out: &mut Vec<u8>, rows: impl ExactSizeIterator<Item = Row<'a>>) {
     assert!(rows.len() <= MESSAGE_ROWS_MAX, "{} rows in one message", rows.len());
     put_varint(out, rows.len() as u64);
     for row in rows {
-        put_row(out, row);
+        put_row(out, &row);
     }
 }
 
@@ -90,6 +91,17 @@ pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<Row<'a>
         rows.push(read_row(cursor)?);
     }
     Ok(rows.into())
+}
+
+/// Like [`read_rows`], and copies the rows.
+pub(super) fn read_packed_rows(cursor: &mut Cursor<'_>) -> Result<Rows, Malformed> {
+    let count = read_count(cursor)?;
+    let mut rows = Rows::default();
+    rows.reserve(count, cursor.rest().len() - count * ENTRY_HEAD_BYTES);
+    for _ in 0..count {
+        rows.push(read_row(cursor)?);
+    }
+    Ok(rows)
 }
 
 #[inline]

@@ -415,7 +415,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         &Reply::Digest(Digest { version, sum }) => send(&Message::Digest { version, sum }),
         Reply::Page(Ok(page)) => {
             send(&Message::Page {
-                rows: page.rows.iter().collect(),
+                rows: Cow::Borrowed(&page.rows),
                 resume: page.resume.as_deref(),
                 omits_dead_rows: page.omits_dead_rows,
             });

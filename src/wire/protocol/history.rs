@@ -79,7 +79,7 @@ impl HistoryMessage {
 }
 
 fn put_page(out: &mut Vec<u8>, page: &DisplacedPage) {
-    put_rows(out, &page.rows.iter().collect::<Vec<_>>());
+    put_rows(out, page.rows.iter());
     page.until_ms.iter().for_each(|until_ms| put_varint(out, *until_ms));
     match &page.end {
         PageEnd::Resume(position) => {

@@ -41,6 +41,8 @@ pub(crate) mod paxos;
 pub(crate) mod scan;
 pub(crate) mod watch;
 
+use std::borrow::Cow;
+
 use self::epochs::EpochMessage;
 use self::moving::{MoveRequest, PullStatus};
 use self::paxos::PaxosMessage;
@@ -52,13 +54,14 @@ use crate::base::limits::{
 };
 use crate::base::member::timeline::Timeline;
 use crate::base::record::{Entry, Row};
+use crate::base::rows::Rows;
 use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::wire::anti_entropy;
 use crate::wire::anti_entropy::{Compare, KeyVersion};
 use crate::wire::codec::{
-    ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key, read_rows,
-    read_slices, read_version,
+    ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key,
+    read_packed_rows, read_rows, read_slices, read_version,
 };
 use crate::wire::proof::Mac;
 use crate::wire::protocol::history::HistoryMessage;
@@ -104,7 +107,7 @@ pub(crate) enum Message<'a> {
     /// Rows in key order. The next page begins strictly after `resume`, which is `None` if the shard has no more rows
     /// in the range.
     Page {
-        rows: SmallList<Row<'a>>,
+        rows: Cow<'a, Rows>,
         resume: Option<&'a [u8]>,
         /// True if the responder has left out tombstones or expired values, as the scan's options allowed.
         omits_dead_rows: bool,
@@ -276,7 +279,7 @@ impl<'a> Message<'a> {
                     out.extend_from_slice(&missing_slices.to_bytes());
                 }
             }
-            Message::Write { rows } => put_rows(out, rows),
+            Message::Write { rows } => put_rows(out, rows.iter().copied()),
             Message::Read { key, digest_only } => {
                 out.push(u8::from(*digest_only));
                 put_prefixed(out, key);
@@ -315,7 +318,7 @@ impl<'a> Message<'a> {
                 if let Some(resume) = resume {
                     put_prefixed(out, resume);
                 }
-                put_rows(out, rows);
+                put_rows(out, rows.iter());
             }
         }
     }
@@ -366,7 +369,7 @@ impl<'a> Message<'a> {
                 let resume = read_flags(cursor, SET)? & SET != 0;
                 Message::Page {
                     resume: read_bound(cursor, resume)?,
-                    rows: read_rows(cursor)?,
+                    rows: Cow::Owned(read_packed_rows(cursor)?),
                     omits_dead_rows: kind == LIVE_PAGE,
                 }
                 .ending_at(cursor)

@@ -132,7 +132,7 @@ impl<'a> PaxosMessage<'a> {
                 put_keys(out, keys);
             }
             PaxosMessage::GotMany(entries) => put_entries(out, entries),
-            PaxosMessage::Accept { rows } => put_rows(out, rows),
+            PaxosMessage::Accept { rows } => put_rows(out, rows.iter().copied()),
             PaxosMessage::AcceptIfNewest { row } => put_row(out, row),
             PaxosMessage::AcceptOver { row, over, only_adds_data } => {
                 out.push(u8::from(*only_adds_data));

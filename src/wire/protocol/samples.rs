@@ -109,8 +109,8 @@ fn replies() -> Vec<Message<'static>> {
         got(live(b"\xff", false)),
         Message::Digest { version: version(5), sum: 0x0102_0304 },
         Message::digest_of(None),
-        Message::Page { rows: rows().into(), resume: Some(b"kkk"), omits_dead_rows: false },
-        Message::Page { rows: Vec::new().into(), resume: None, omits_dead_rows: false },
+        Message::Page { rows: Cow::Owned(rows().into_iter().collect()), resume: Some(b"kkk"), omits_dead_rows: false },
+        Message::Page { rows: Cow::default(), resume: None, omits_dead_rows: false },
         Message::Same,
         Message::KeyVersions {
             key_versions: [5, 6].map(|hlc| KeyVersion { key: hlc << 40, version: version(hlc) }).to_vec(),
@@ -250,7 +250,7 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
         catch_up,
         catch_up_page,
         follower_request(),
-        Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
+        Message::Page { rows: Cow::Owned(rows().into_iter().collect()), resume: None, omits_dead_rows: true },
         Message::Compare { compare: compare(None), since: 258 },
         Message::History(HistoryMessage::Request(Box::new(DisplacedRequest {
             shard: 2,

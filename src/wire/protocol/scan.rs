@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn scan_options_and_live_pages_have_fixed_bytes() {
-        let page = Message::Page { rows: Vec::new().into(), resume: Some(b"k"), omits_dead_rows: true };
+        let page = Message::Page { rows: std::borrow::Cow::default(), resume: Some(b"k"), omits_dead_rows: true };
         let all = scan(ScanOptions {
             direction: Direction::Reverse,
             live_at_ms: Some(0x0102),

@@ -37,9 +37,12 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     assert_eq!(message.kind(), kind, "{context}");
     let again = body(&message);
     assert_eq!(Message::read(message.kind(), &again), Ok(message.clone()), "{context}");
-    if let Message::Write { rows, .. } | Message::Page { rows, .. } = message {
-        let rows = rows.into_vec();
-        let memory = rows.capacity() * size_of::<Row<'_>>();
+    let rows = match &message {
+        Message::Write { rows } => Some((rows.to_vec(), rows.clone().into_vec().capacity() * size_of::<Row<'_>>())),
+        Message::Page { rows, .. } => Some((rows.iter().collect(), rows.memory_bytes())),
+        _ => None,
+    };
+    if let Some((rows, memory)) = rows {
         assert!(memory <= 4 * bytes.len(), "{context}: {memory}");
         for row in rows {
             assert!((1..=KEY_BYTES_MAX).contains(&row.key.len()), "{context}");
@@ -262,12 +265,11 @@ fn impossible_versions_are_rejected() {
         for state in [State::Deleted, State::Live { value: b"v", text: true }] {
             let entry = Entry { version, state };
             let row = Row { key: b"k", entry };
-            let rows = SmallList::One(row);
             for message in [
-                Message::Write { rows: rows.clone() },
+                Message::Write { rows: SmallList::One(row) },
                 Message::Got { entry: Some(entry) },
                 Message::digest_of(Some(&entry)),
-                Message::Page { rows, resume: None, omits_dead_rows: false },
+                Message::Page { rows: Cow::Owned(Rows::from_iter([row])), resume: None, omits_dead_rows: false },
             ] {
                 let read = check(message.kind(), &body(&message), "as it was written");
                 assert_eq!(read, good, "{message:?}");
@@ -318,7 +320,7 @@ fn the_longest_row_fits_a_frame() {
         entry: Entry { version: Version::ZERO, state: State::Live { value: &value, text: false } },
     };
     let page = Message::Page {
-        rows: SmallList::One(longest),
+        rows: Cow::Owned(Rows::from_iter([longest])),
         resume: Some(&[b'r'; SCAN_BOUND_BYTES_MAX]),
         omits_dead_rows: false,
     };

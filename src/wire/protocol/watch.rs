@@ -194,7 +194,7 @@ fn read_request(kind: u8, cursor: &mut Cursor<'_>) -> Result<FeedRequest, Malfor
 fn put_response(out: &mut Vec<u8>, response: &FeedResponse) {
     out.push(u8::from(response.more) | u8::from(response.lost) << 1);
     put_position(out, response.next);
-    put_rows(out, &response.rows.iter().collect::<Vec<_>>());
+    put_rows(out, response.rows.iter());
     let Some(DurableResponse { position, next, catch_up_after, refuses_writes }) = &response.durable else {
         return;
     };

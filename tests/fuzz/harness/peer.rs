@@ -97,10 +97,13 @@ fn message(input: &[u8]) {
     if let [kind, body @ ..] = input
         && let Ok(message) = Message::read(*kind, body)
     {
-        if let Message::Write { rows } | Message::Page { rows, .. } = &message {
-            for row in rows.iter() {
-                black_box(row.entry.metadata());
-            }
+        let rows = match &message {
+            Message::Write { rows } => rows.to_vec(),
+            Message::Page { rows, .. } => rows.iter().collect(),
+            _ => Vec::new(),
+        };
+        for row in rows {
+            black_box(row.entry.metadata());
         }
         let mut out = Vec::new();
         frame::put(&mut out, 1, &message);

@@ -12,7 +12,6 @@ use crate::base::history::DisplacedPage;
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::OwnedEntry;
-use crate::base::rows::Rows;
 use crate::base::scan::Page;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -306,9 +305,11 @@ impl PeerResponse {
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page { ref rows, resume, omits_dead_rows } => {
-                PeerResponse::Page(Page { rows: Rows::copy_of(rows), resume: resume.map(Box::from), omits_dead_rows })
-            }
+            Message::Page { ref mut rows, resume, omits_dead_rows } => PeerResponse::Page(Page {
+                rows: std::mem::take(rows).into_owned(),
+                resume: resume.map(Box::from),
+                omits_dead_rows,
+            }),
             Message::History(HistoryMessage::NotCovered { since_ms }) => PeerResponse::NotCovered { since_ms },
             Message::History(HistoryMessage::Page(ref page)) => PeerResponse::Displaced(page.clone()),
             Message::Same => PeerResponse::Same,
