@@ -7,6 +7,7 @@
 //!   rows no longer share their replicas.
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises. `fast_write` saves that query.
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it. `fast_round` saves both a round trip.
+//! - `client_read` starts a client's read, and answers it at once if it can.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `median_read` continues a read whose repair full disks have refused. `read_machine` holds either state machine.
 //! - `multi_read` reads the keys of a multi-get together, as far as their replicas agree.
@@ -26,6 +27,7 @@
 
 pub(super) mod batch;
 mod cas;
+mod client_read;
 pub(super) mod expiry;
 mod fast_round;
 mod fast_write;
