@@ -3,7 +3,7 @@
 
     benches/python_client.py target/release/kvstore
 
-It starts three members and a Valkey server, and prints the median of this process's own time over several rounds, in
+It starts a cluster and a Valkey server, and prints the median of this process's own time over several rounds, in
 which the clients take turns. Use a release build and an idle machine: the longer a call waits, the colder are the CPU's
 caches when it goes on. .ci/install fetches Valkey and the packages.
 """
@@ -76,6 +76,7 @@ def main() -> None:
     parser.add_argument("kvstore")
     parser.add_argument("--valkey", default=ROOT / "target/conda/sources/bin/valkey-server")
     parser.add_argument("--dir", help="the parent of the data directories")
+    parser.add_argument("--members", type=int, default=3, help="with 1, both clients talk to a single server")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--calls", type=int, default=300, help="of each kind in a round")
     options = parser.parse_args()
@@ -84,7 +85,7 @@ def main() -> None:
         (port,) = free_ports(1)
         command = [str(options.valkey), "--bind", HOST, "--port", str(port), "--save", "", "--dir", str(home)]
         Server(command, port, home / "valkey.log", stack).start()
-        cluster = Launch(options.kvstore).start_cluster(stack, [home] * 3)
+        cluster = Launch(options.kvstore).start_cluster(stack, [home] * options.members)
         asyncio.run(compare([node.address for node in cluster.nodes], port, options.rounds, options.calls))
 
 
