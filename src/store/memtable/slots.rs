@@ -8,7 +8,8 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 
 use super::chunked::ChunkedVec;
-use super::spare_chunks::{SPARE_CHUNK_BYTES_MIN, SpareChunks};
+use super::spare_chunks::SpareChunks;
+use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::prefetch::{prefetch, prefetch_value};
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
@@ -208,11 +209,10 @@ impl Span {
 /// Bump allocator. Chunks are filled within their capacity, so their bytes never move.
 #[derive(Default)]
 struct Arena {
-    /// The last one is being filled.
     chunks: Vec<Vec<u8>>,
-    /// One chunk for each long value, which could otherwise leave half of a shared one unused.
-    own_chunks: Vec<Vec<u8>>,
     spares: Option<Rc<SpareChunks>>,
+    /// True if the last chunk has been used before. Its pages then take memory even where it is empty.
+    is_last_reused: bool,
     used_bytes: u64,
     /// The value that was overwritten last. History stores it again at once, which then needs no copy.
     last_replaced: Option<Span>,
@@ -222,6 +222,8 @@ struct Arena {
 /// rarely allocate.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+/// A value of this length gets a chunk that a whole number of such rows fill, which may be a larger one.
+const LONG_VALUE_BYTES_MIN: usize = 32 << 10;
 
 impl Arena {
     #[inline]
@@ -234,33 +236,37 @@ impl Arena {
         }
         self.used_bytes += bytes.len() as u64;
         let fits = self.chunks.last().is_some_and(|chunk| chunk.capacity() - chunk.len() >= bytes.len());
-        let chunks = if fits { &mut self.chunks } else { self.add_chunk(bytes.len()) };
-        let chunk = chunks.last_mut().expect("a chunk was just allocated");
+        if !fits {
+            self.add_chunk(bytes.len());
+        }
+        let chunk = self.chunks.last_mut().expect("a chunk was just allocated");
         let start = chunk.len();
         chunk.extend_from_slice(bytes);
         Span::of(&chunk[start..])
     }
 
-    /// Returns the list whose last chunk is new, and has room for `bytes`.
     #[cold]
-    fn add_chunk(&mut self, bytes: usize) -> &mut Vec<Vec<u8>> {
-        let (chunks, capacity) = if bytes >= SPARE_CHUNK_BYTES_MIN {
-            // Values of a similar length get the same capacity, so that they can reuse each other's chunks.
-            (&mut self.own_chunks, bytes.next_multiple_of(bytes.next_power_of_two() / 16))
+    fn add_chunk(&mut self, bytes_min: usize) {
+        if let Some(last) = self.chunks.last().filter(|_| self.is_last_reused) {
+            self.used_bytes += (last.capacity() - last.len()) as u64;
+        }
+        let capacity = if bytes_min < LONG_VALUE_BYTES_MIN {
+            (CHUNK_BYTES_MIN << self.chunks.len().min(6)).clamp(bytes_min, CHUNK_BYTES_MAX)
         } else {
-            let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
-            (&mut self.chunks, next.max(bytes))
+            // Rounding gives similar values the same capacity, so that they can reuse each other's chunks.
+            let row_bytes = bytes_min + KEY_BYTES_MAX;
+            CHUNK_BYTES_MAX.next_multiple_of(row_bytes.next_multiple_of(row_bytes.next_power_of_two() / 16))
         };
         let spare = self.spares.as_ref().and_then(|spares| spares.take(capacity));
-        chunks.push(spare.unwrap_or_else(|| Vec::with_capacity(capacity)));
-        chunks
+        self.is_last_reused = spare.is_some();
+        self.chunks.push(spare.unwrap_or_else(|| Vec::with_capacity(capacity)));
     }
 }
 
 impl Drop for Arena {
     fn drop(&mut self) {
         if let Some(spares) = &self.spares {
-            for chunk in self.chunks.drain(..).chain(self.own_chunks.drain(..)) {
+            for chunk in self.chunks.drain(..) {
                 spares.put_back(chunk);
             }
         }

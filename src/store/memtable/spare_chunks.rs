@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// Smaller chunks are left to the allocator.
-pub(super) const SPARE_CHUNK_BYTES_MIN: usize = 32 << 10;
+const SPARE_CHUNK_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Default)]
 pub(crate) struct SpareChunks {

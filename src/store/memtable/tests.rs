@@ -199,3 +199,27 @@ fn a_displaced_value_is_stored_once_and_outlives_the_memtable() {
     drop(table);
     assert_eq!(kept.borrow().get(b"k1").unwrap().entry, live(1, &[1; 1000]));
 }
+
+#[test]
+fn the_next_memtable_reuses_as_many_chunks_as_are_allowed() {
+    const ALLOWED: u64 = 2 << 20;
+    for value_bytes in [1000, 100_000, 128 << 10, 1 << 20] {
+        let spares = Rc::new(SpareChunks::default());
+        spares.allow(ALLOWED);
+        let filled = |fill: u8| {
+            let mut memtable = Memtable::with_spares(&spares);
+            let value = vec![fill; value_bytes];
+            let entry = live(1, &value);
+            let rows = 2 * ALLOWED as usize / value_bytes;
+            for number in 0..rows {
+                memtable.insert(&number.to_be_bytes(), entry, false, 1);
+            }
+            assert!(memtable.bytes() < 2 * ALLOWED * 5 / 4, "{value_bytes}: {}", memtable.bytes());
+            memtable
+        };
+        drop(filled(1));
+        assert!((ALLOWED / 2..=ALLOWED).contains(&spares.bytes()), "{value_bytes}: {}", spares.bytes());
+        let _second = filled(2);
+        assert_eq!(spares.bytes(), 0, "{value_bytes}");
+    }
+}
