@@ -39,7 +39,12 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     assert_eq!(Message::read(message.kind(), &again), Ok(message.clone()), "{context}");
     let rows = match &message {
         Message::Write { rows } => Some((rows.to_vec(), rows.clone().into_vec().capacity() * size_of::<Row<'_>>())),
-        Message::Page { rows, .. } => Some((rows.iter().collect(), rows.memory_bytes())),
+        Message::Page { rows, .. } => {
+            // A vector has room for a few items, however few were reserved.
+            let mut smallest = Rows::default();
+            smallest.reserve(1, 1);
+            Some((rows.iter().collect(), rows.memory_bytes().saturating_sub(smallest.memory_bytes())))
+        }
         _ => None,
     };
     if let Some((rows, memory)) = rows {
