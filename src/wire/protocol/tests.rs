@@ -1,7 +1,6 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
-use crate::base::entries::{Entries, NO_ENTRY};
 use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
@@ -62,7 +61,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
     for message in samples::all().into_iter().chain(samples::without_golden_bytes()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
-        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2f | 0x7f);
+        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2e | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
@@ -94,10 +93,6 @@ fn the_messages_of_the_fast_paths_have_stable_bytes() {
     let version = Version { hlc: 5, origin: 7 };
     let version_bytes = [&5u64.to_le_bytes()[..], &[7, 0, 0, 0]].concat();
     let row = Row { key: b"k", entry: Entry { version, state: State::text("xy") } };
-    let mut entries = Entries::default();
-    for entry in [Some(row.entry), None, Some(NO_ENTRY)] {
-        entries.push(entry);
-    }
     for (message, kind, body) in [
         (PaxosMessage::AcceptIfNewest { row }, 0x16, [&[2][..], &version_bytes, b"\x02xy\x01k"].concat()),
         (
@@ -109,16 +104,6 @@ fn the_messages_of_the_fast_paths_have_stable_bytes() {
             PaxosMessage::AcceptIfUnchanged { row, versions: vec![(b"a", version)] },
             0x2e,
             [&[2][..], &version_bytes, b"\x02xy\x01k\x01", &version_bytes, b"\x01a"].concat(),
-        ),
-        (
-            PaxosMessage::ReadMany { keys: vec![&b"a"[..], b"bc"].into(), versions_only: true },
-            0x2f,
-            b"\x01\x02\x01a\x02bc".into(),
-        ),
-        (
-            PaxosMessage::GotMany(Box::new(entries)),
-            0xaf,
-            [&[3, 2][..], &version_bytes, b"\x02xy\x03\x00", &[0; 12]].concat(),
         ),
         (PaxosMessage::Confirmed, 0x93, Vec::new()),
         (PaxosMessage::Declined { bound: None }, 0x94, vec![0]),

@@ -31,7 +31,6 @@ mod large_values;
 mod latency;
 mod membership;
 mod monitoring;
-mod multi_reads;
 mod old_members;
 mod prefix_rules;
 mod ranges;
