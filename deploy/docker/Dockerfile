@@ -1,4 +1,4 @@
-# BUILDAH_FORMAT=docker docker build -f deploy/docker/Dockerfile -t kvstore:0.18.0 .
+# BUILDAH_FORMAT=docker docker build -f deploy/docker/Dockerfile -t kvstore:0.19.0 .
 #
 # Tried with podman 4.3 and runc, on a base image made by debootstrap; try.sh builds it and runs a cluster of it.
 FROM rust:1-slim-bookworm AS build

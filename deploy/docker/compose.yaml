@@ -4,7 +4,7 @@
 # seccomp profile refuses io_uring, the nodes use epoll; compose.io-uring.yaml allows io_uring.
 
 x-node: &node
-  image: kvstore:0.18.0
+  image: kvstore:0.19.0
   restart: on-failure
   stop_grace_period: 30s
   read_only: true

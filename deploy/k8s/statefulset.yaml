@@ -31,7 +31,7 @@ spec:
               labelSelector: { matchLabels: { app: kvstore } }
       containers:
         - name: kvstore
-          image: kvstore:0.18.0
+          image: kvstore:0.19.0
           ports: [{ name: http, containerPort: 8081 }]
           env:
             - name: POD_NAME

@@ -24,7 +24,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: kvstore:0.18.0
+              image: kvstore:0.19.0
               args: ["backup", "-into", "/backups", "-keep", "7", "-allow-down"]
               env:
                 - { name: KVSTORE_URL, value: "http://kvstore:8081" }
