@@ -9,7 +9,9 @@ built=$PWD/target/beside-redis
 node_port=21581 valkey_port=21582 valkey_tls_port=21583
 
 cargo build --quiet --release --locked --manifest-path benches/beside_redis/rust/Cargo.toml --target-dir "$built"
-[ -d target/go-redis ] || benches/beside_redis/fetch_go_redis.sh
+# Debian 12 has only version 5 of go-redis.
+[ -d target/go-redis/src ] || benches/unpack_unstable.sh target/go-redis usr/share/gocode/src \
+    golang-github-{redis-go-redis,cespare-xxhash-v2,dgryski-go-rendezvous}-dev
 GO111MODULE=off GOPATH=$PWD/target/go-redis CGO_ENABLED=0 \
     go build -C benches/beside_redis/go -buildvcs=false -gcflags=all=-lang=go1.23 -o "$built/go"
 
