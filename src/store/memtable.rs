@@ -246,6 +246,12 @@ impl Memtable {
         self.slots.arena_bytes() + ENTRY_OVERHEAD_BYTES * (self.slots.len() + displaced)
     }
 
+    /// Estimates the memory that the memtable takes. [`Memtable::bytes`] leaves out the index, half-empty leaves and
+    /// the empty ends of reused chunks, so that a flush depends on the rows alone.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.bytes() + self.bytes() / 4 + self.slots.unused_bytes()
+    }
+
     /// Returns the part of [`Memtable::bytes`] that belongs to displaced rows.
     pub(super) fn displaced_bytes(&self) -> u64 {
         let Some(displaced) = &self.displaced else {

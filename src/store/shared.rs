@@ -236,9 +236,11 @@ impl Shared {
 
     fn measure_memtables(&self) {
         self.unmeasured_bytes.set(0);
-        let bytes: u64 = self.open_stores().iter().map(|store| store.state.borrow().memtable_bytes()).sum();
-        // A memtable does not count its index and its half-empty leaves.
-        self.table_memory.set_memtable_bytes(bytes + bytes / 4 + self.spare_chunks.bytes());
+        let mut bytes = self.spare_chunks.bytes();
+        for store in self.open_stores().iter() {
+            bytes += store.state.borrow().memtables().map(|memtable| memtable.borrow().memory_bytes()).sum::<u64>();
+        }
+        self.table_memory.set_memtable_bytes(bytes);
     }
 
     /// Divides the memory for tables again. Called when the set of tables changes.

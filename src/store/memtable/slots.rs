@@ -54,6 +54,10 @@ impl Slots {
         self.arena.borrow().used_bytes
     }
 
+    pub(super) fn unused_bytes(&self) -> u64 {
+        self.arena.borrow().unused_bytes
+    }
+
     #[inline]
     pub(super) fn get(&self, id: SlotId) -> &Slot {
         &self.slots[id]
@@ -214,6 +218,8 @@ struct Arena {
     /// True if the last chunk has been used before. Its pages then take memory even where it is empty.
     is_last_reused: bool,
     used_bytes: u64,
+    /// The empty ends of the reused chunks before the last.
+    unused_bytes: u64,
     /// The value that was overwritten last. History stores it again at once, which then needs no copy.
     last_replaced: Option<Span>,
 }
@@ -248,7 +254,7 @@ impl Arena {
     #[cold]
     fn add_chunk(&mut self, bytes_min: usize) {
         if let Some(last) = self.chunks.last().filter(|_| self.is_last_reused) {
-            self.used_bytes += (last.capacity() - last.len()) as u64;
+            self.unused_bytes += (last.capacity() - last.len()) as u64;
         }
         let capacity = if bytes_min < LONG_VALUE_BYTES_MIN {
             (CHUNK_BYTES_MIN << self.chunks.len().min(6)).clamp(bytes_min, CHUNK_BYTES_MAX)

@@ -1,7 +1,6 @@
 //! Pure. The chunks of flushed memtables, which a core keeps for its next ones.
 //!
 //! The allocator would return them to the operating system, which then has to clear each page again when it is used.
-//! That can take a third of the time of a large write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

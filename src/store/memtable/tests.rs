@@ -214,12 +214,13 @@ fn the_next_memtable_reuses_as_many_chunks_as_are_allowed() {
             for number in 0..rows {
                 memtable.insert(&number.to_be_bytes(), entry, false, 1);
             }
-            assert!(memtable.bytes() < 2 * ALLOWED * 5 / 4, "{value_bytes}: {}", memtable.bytes());
+            assert!(memtable.memory_bytes() < 3 * ALLOWED, "{value_bytes}: {}", memtable.memory_bytes());
             memtable
         };
-        drop(filled(1));
+        let first_bytes = filled(1).bytes();
         assert!((ALLOWED / 2..=ALLOWED).contains(&spares.bytes()), "{value_bytes}: {}", spares.bytes());
-        let _second = filled(2);
+        let second = filled(2);
+        assert_eq!(second.bytes(), first_bytes, "reuse must not bring the flush forward");
         assert_eq!(spares.bytes(), 0, "{value_bytes}");
     }
 }
