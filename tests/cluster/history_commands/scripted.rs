@@ -14,6 +14,9 @@ const UNTIL: &str = "01a2c9dd93000000.00000000";
 const DELETED: &str = "01a2c9dd94000000.00000000";
 const NOW: &str = "01a2c9dd95000000.00000000";
 
+/// What a script finds at the end of the target of a request with an `Idempotency-Key`.
+const WITH_RECEIPT: &str = " with a receipt";
+
 /// Returns the response for a request target, or `None` for the usual one.
 type Script = fn(&str) -> Option<String>;
 
@@ -37,12 +40,15 @@ fn usual_response(target: &str) -> String {
 }
 
 fn serve(mut stream: &TcpStream, script: Script) {
+    let mut target = String::new();
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
         if let Some(method) = ["GET ", "PUT "].into_iter().find(|method| line.starts_with(method)) {
-            let target = word_after(&line, method);
-            stream
-                .write_all(script(target).unwrap_or_else(|| usual_response(target)).as_bytes())
-                .expect("the command reads");
+            target = word_after(&line, method).to_owned();
+        } else if line.starts_with("Idempotency-Key:") {
+            target += WITH_RECEIPT;
+        } else if line.is_empty() {
+            let response = script(&target).unwrap_or_else(|| usual_response(&target));
+            stream.write_all(response.as_bytes()).expect("the command reads");
         }
     }
 }
@@ -102,6 +108,20 @@ fn a_write_in_doubt_is_sent_again() {
     }
     revert(&format!("-to {TO}"), answer_put).exits(0);
     assert_eq!(PUTS.load(Ordering::Relaxed), 2);
+}
+
+#[test]
+fn a_write_that_requires_a_version_asks_for_no_receipt() {
+    let ended = revert(&format!("-to {TO}"), |target| {
+        if target.ends_with(WITH_RECEIPT) {
+            return Some(error(400, "a_needless_receipt"));
+        }
+        if target.starts_with("/get") {
+            return Some(response(404, &format!("X-KV-Version: {DELETED}"), r#"{"error":"not_found"}"#));
+        }
+        target.starts_with("/kv/").then(|| response(200, "Connection: close", ""))
+    });
+    ended.exits(0).says("1 restored");
 }
 
 #[test]
