@@ -154,6 +154,14 @@ impl Client {
         all_succeeded
     }
 
+    /// Adds a node's metrics to the steps, where they help to explain a violation.
+    pub(super) async fn record_metrics(&mut self, node: u16) {
+        let request = b"GET /metrics HTTP/1.1\r\nHost: node\r\n\r\n".to_vec();
+        for (reply, complete) in self.connection.send(node, &[request], self.plan.timeout).await {
+            self.recorder.step(complete, &format!("the metrics of node {node}: {}", reply.show()));
+        }
+    }
+
     /// Marks the records of a `local_quorum` request whose node has not stayed in its zone.
     fn mark_unknown_zone(&self, mut records: Vec<Record>) -> Vec<Record> {
         if self.local_to.is_none() {

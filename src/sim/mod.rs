@@ -415,6 +415,9 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
         }
         let text = format!("node {node} does not serve although all is healed: {op:?}");
         if !client.execute(node, &[op]).await {
+            for node in 1..=plan.nodes {
+                client.record_metrics(node).await;
+            }
             recorder.report_violation(text);
             break;
         }
