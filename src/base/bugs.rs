@@ -340,6 +340,8 @@ pub(crate) enum Bug {
     LateLocksKeepVersion,
     /// A majority scan shows a row that only some of its replicas have, without writing it back.
     ScanShowsMinorityRow,
+    /// A multi-read returns the row of one replica, whatever versions the others have.
+    MultiReadUncompared,
     /// A majority scan shows a row although a replica has promised a higher ballot.
     ScanIgnoresPromise,
     /// A request with an `Idempotency-Key` is applied after its `X-KV-Until`.

@@ -456,6 +456,8 @@ pub(crate) const MGET_BODY_KEYS_MAX: usize = 1000;
 pub(crate) const MGET_BODY_BYTES_MAX: usize = MGET_BODY_KEYS_MAX * (6 * KEY_BYTES_MAX + 64);
 /// The maximum total length of the values of one `/mget`. A request for more gets 400.
 pub(crate) const MGET_BYTES_MAX: usize = 16 << 20;
+/// The length of values at which a replica's reply to a multi-read takes no more. The other keys are read one by one.
+pub(crate) const MULTI_READ_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The number of rows that a scan with a delimiter requests from a shard for each key or prefix in that shard's last
 /// page. Reading this many rows costs about as much as a seek.

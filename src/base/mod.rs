@@ -10,6 +10,7 @@ pub(crate) mod codec;
 pub(crate) mod condition;
 pub(crate) mod consistency;
 pub(crate) mod counts;
+pub(crate) mod entries;
 pub mod hash;
 pub(crate) mod histogram;
 pub(crate) mod history;

@@ -35,12 +35,9 @@ enum Kind {
 }
 
 impl Rows {
-    /// Copies rows into a buffer of just their size.
-    pub(crate) fn copy_of(rows: &[Row<'_>]) -> Rows {
-        let mut copy = Rows::default();
-        copy.reserve(rows.len(), rows.iter().map(|row| row.key.len() + row.entry.value().map_or(0, <[u8]>::len)).sum());
-        rows.iter().for_each(|row| copy.push(*row));
-        copy
+    /// Creates a list with room for exactly `rows` rows whose keys and values have `bytes` bytes in total.
+    pub(crate) fn with_capacity(rows: usize, bytes: usize) -> Rows {
+        Rows { spans: Vec::with_capacity(rows), bytes: Vec::with_capacity(bytes) }
     }
 
     /// Reserves capacity for `rows` more rows whose keys and values have `bytes` bytes in total.

@@ -39,6 +39,7 @@
 //! store has already seen does not end a lookup (`store::read`), so the next read would reach the corrupt block
 //! again, fail, and repeat the repair.
 
+pub(crate) mod agreement;
 mod digests;
 pub(crate) mod median;
 

@@ -96,8 +96,7 @@ pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<Row<'a>
 /// Like [`read_rows`], and copies the rows.
 pub(super) fn read_packed_rows(cursor: &mut Cursor<'_>) -> Result<Rows, Malformed> {
     let count = read_count(cursor)?;
-    let mut rows = Rows::default();
-    rows.reserve(count, cursor.rest().len() - count * ENTRY_HEAD_BYTES);
+    let mut rows = Rows::with_capacity(count, cursor.rest().len() - count * ENTRY_HEAD_BYTES);
     for _ in 0..count {
         rows.push(read_row(cursor)?);
     }

@@ -62,6 +62,8 @@ pub(crate) const PROTOCOL_VERSION_FAST_ROUNDS: u16 = 15;
 pub(crate) const PROTOCOL_VERSION_FOLLOWERS: u16 = 15;
 /// The first protocol version whose nodes place receipts, hide them from clients, and can raise a lock.
 pub(crate) const PROTOCOL_VERSION_RECEIPTS: u16 = 15;
+/// The first protocol version in which one message reads many keys.
+pub(crate) const PROTOCOL_VERSION_MULTI_READS: u16 = 15;
 /// The oldest protocol version that a node accepts, which is that of the previous release.
 pub(crate) const PROTOCOL_VERSION_MIN: u16 = 14;
 /// What to do about a member whose protocol version is below [`PROTOCOL_VERSION_MIN`].

@@ -90,7 +90,7 @@ impl Backlog {
     }
 
     pub(super) fn push_row(&mut self, row: Row<'_>) {
-        self.insert(self.slots.len(), Slot::Ready(Rows::copy_of(&[row])));
+        self.insert(self.slots.len(), Slot::Ready(Rows::from_iter([row])));
     }
 
     pub(super) fn push_key(&mut self, key: &[u8]) {

@@ -7,8 +7,10 @@
 //!   rows no longer share their replicas.
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises. `fast_write` saves that query.
 //! - `cas` runs compare-and-set, and `transaction` builds transactions on it. `fast_round` saves both a round trip.
+//! - `client_read` starts a client's read, and answers it at once if it can.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `median_read` continues a read whose repair full disks have refused. `read_machine` holds either state machine.
+//! - `multi_read` reads the keys of a multi-get together, as far as their replicas agree.
 //! - `waiting_reads` limits the reads that wait, and paces those of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order. `readers` says which replicas it asks.
 //! - `past` reads keys as they were at an earlier time, and keeps the history of the local shards complete.
@@ -25,11 +27,13 @@
 
 pub(super) mod batch;
 mod cas;
+mod client_read;
 pub(super) mod expiry;
 mod fast_round;
 mod fast_write;
 mod local_read;
 mod median_read;
+mod multi_read;
 mod other_cores;
 pub(super) mod past;
 mod quorum_query;
@@ -54,6 +58,7 @@ use self::batch::Batch;
 use self::cas::Cas;
 use self::fast_round::PendingFastRound;
 use self::local_read::LocalRead;
+use self::multi_read::{MultiRead, MultiReads};
 use self::quorum_query::QuorumQueries;
 use self::read::PendingRead;
 use self::scan::Scans;
@@ -73,6 +78,7 @@ pub(crate) struct Coordinator {
     pending: Slab<Pending>,
     read_steps: SpareSteps<cluster::read::Action, cluster::read::Event>,
     write_steps: SpareSteps<cluster::write::Action, cluster::write::Event>,
+    multi_reads: MultiReads,
     queries: QuorumQueries,
     cas: Cas,
     pub transactions: Transactions,
@@ -92,6 +98,7 @@ enum Pending {
     LocalRead(LocalRead),
     Write(PendingWrite),
     Read(PendingRead),
+    MultiRead(Box<MultiRead>),
     FastRound(Box<PendingFastRound>),
     Split(Box<SplitWrite>),
     /// A request that is restarted after a short delay.
@@ -120,6 +127,7 @@ impl Coordinator {
             pending: Slab::new(),
             read_steps: SpareSteps::NONE,
             write_steps: SpareSteps::NONE,
+            multi_reads: MultiReads::new(core),
             queries: QuorumQueries::new(),
             cas: Cas::new(),
             past: Past::new(),

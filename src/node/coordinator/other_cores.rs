@@ -19,8 +19,8 @@ impl Coordinator {
             }
             for request in chunk {
                 match request.kind {
-                    Batched::Read { client, hash, needed, after, is_memory_only } => {
-                        let options = ReadOptions { needed, after, is_memory_only };
+                    Batched::Read { client, hash, needed, after, is_memory_only, is_one_of_many } => {
+                        let options = ReadOptions { needed, after, is_memory_only, is_one_of_many };
                         self.coordinate_read(core, (from, client), requests.key(request), hash, options, answers);
                     }
                     Batched::Write { ticket, shard, needed, epoch } => {
@@ -35,6 +35,7 @@ impl Coordinator {
                 }
             }
         }
+        self.send_multi_read(core, from);
         core.shards.return_batch(from, batch);
     }
 }

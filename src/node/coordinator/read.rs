@@ -12,16 +12,15 @@
 
 use std::rc::Rc;
 
-use super::local_read::{LocalRead, is_stale};
+use super::multi_read::KeyRead;
 use super::read_machine::ReadMachine;
 use super::small_key::SmallKey;
 use super::steps::Steps;
 use super::{Coordinator, Pending, Purpose};
 use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::member::NodeId;
-use crate::base::record::{Entry, OwnedEntry, Row};
+use crate::base::record::{OwnedEntry, Row};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
@@ -30,21 +29,18 @@ use crate::cluster::read::Read;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
 use crate::node::core::Core;
 use crate::node::core::replicas::{Replicas, write_message};
-use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReadStep, ReplyTo, RequestId, Timer};
+use crate::node::messages::address::{CoordinatorTag, CoordinatorTicket, ReadStep, ReplyTo, Timer};
 use crate::node::messages::mesh::{CasRequest, CoreRequest, PromiseCheck, Reply};
-use crate::node::messages::request_batch::{Answers, Batched};
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shared::cluster_view::NO_TARGET;
-use crate::node::shared::counters::Metric;
 use crate::node::shared::failure::Failure;
-use crate::store::Lookup;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 use crate::wire::small_list::SmallList;
 
 /// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
 /// checks them. The same share of all reads does so while a replica is slow, because no other read reaches it.
-const CHECK_ONE_IN: u32 = 16;
+pub(super) const CHECK_ONE_IN: u32 = 16;
 
 /// A read over replicas that is in flight.
 pub(super) struct PendingRead {
@@ -86,6 +82,8 @@ pub(crate) struct ReadOptions {
     pub after: Version,
     /// True if the read fails as overloaded unless the local replica has the key in memory.
     pub is_memory_only: bool,
+    /// True if the read may be held back until [`Coordinator::send_multi_read`], which the caller must then call.
+    pub is_one_of_many: bool,
 }
 
 /// One attempt at a read.
@@ -97,6 +95,8 @@ struct ReadRequest {
     local_unreadable: bool,
     /// The number of times that the read has been restarted.
     repeats: usize,
+    /// A replica that has failed or is late in a multi-read of the key, and is therefore asked last.
+    suspect: Option<NodeId>,
 }
 
 impl PendingRead {
@@ -171,161 +171,23 @@ impl PendingRead {
 
 impl ReadOptions {
     pub(crate) fn any_version(needed: Required) -> ReadOptions {
-        ReadOptions { needed, after: Version::ZERO, is_memory_only: false }
+        ReadOptions { needed, after: Version::ZERO, is_memory_only: false, is_one_of_many: false }
     }
 }
 
 impl ReadRequest {
     fn of_client(options: ReadOptions) -> ReadRequest {
-        ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0 }
+        ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0, suspect: None }
     }
 
     /// A replica that has stored a repair as preempted must be read, or it would only get the same repair again.
+    /// One that is late in a multi-read must be asked too, because it may still answer sooner than a distant one.
     fn must_ask_all(&self) -> bool {
-        self.repeats > 0 && !bugs::is_active(Bug::RepeatedReadAsksFew)
+        self.suspect.is_some() || self.repeats > 0 && !bugs::is_active(Bug::RepeatedReadAsksFew)
     }
 }
 
 impl Coordinator {
-    /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
-    /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
-    #[inline(always)] // Each instance has one caller, and the call would add 1 % to a GET.
-    pub(crate) fn get<R>(
-        &mut self,
-        core: &mut Core,
-        key: &[u8],
-        options: ReadOptions,
-        request_id: RequestId,
-        read: impl FnOnce(Option<Entry<'_>>) -> R,
-    ) -> Option<Result<R, Failure>> {
-        core.shards.counters.count(Metric::Reads);
-        let hash = core.shards.partitioner().hash(key);
-        let shard = hash.shard(core.shards.owners.shards());
-        let Some(store) = core.shards.local(shard).map(Rc::clone) else {
-            let started = self.get_without_local_store(core, request_id, key, hash, options);
-            return started.err().map(Err);
-        };
-        let is_local_only = core.cluster.is_none() || self.can_read_locally(core, hash, options);
-        let shards = &mut core.shards;
-        // The closure answers the read, or else returns the length of a value that has to wait.
-        let got = if is_local_only {
-            Some(store.get(key, hash.whole_key(), |entry| {
-                let version = entry.map(|entry| entry.version);
-                shards.observe(version.unwrap_or(Version::ZERO));
-                let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
-                if entry.is_some_and(|entry| entry.intent().is_some()) {
-                    Err(value.len())
-                } else if is_stale(version, options.after) {
-                    Ok(Err(Failure::Stale))
-                } else if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() {
-                    Err(value.len())
-                } else {
-                    Ok(Ok(read(entry)))
-                }
-            }))
-        } else {
-            None
-        };
-        let got = match got {
-            Some(Ok(Lookup::Answer(Ok(answer)))) => return Some(answer),
-            // The value is in memory, but the response must wait for the memory budget, or perhaps for an intent.
-            Some(Ok(Lookup::Answer(Err(bytes)))) => Some(Ok(bytes)),
-            Some(Ok(Lookup::Disk(miss))) => Some(Ok(miss.bytes())),
-            Some(Err(error)) => Some(Err(error)),
-            None => None,
-        };
-        if let Err(failure) = check_memory_only(core, key, hash, options).and_then(|()| self.waiting_reads.admit()) {
-            return Some(Err(failure));
-        }
-        let client = CoordinatorTicket::ReadingClient(request_id).into();
-        match got {
-            Some(Ok(bytes)) => {
-                let read = LocalRead { client, key: key.into(), hash, after: options.after };
-                self.read_local_from_disk(core, read, store, bytes);
-            }
-            Some(Err(error)) => {
-                let failure = core.shards.logger.unreadable(&error);
-                self.read_from_other_replicas(core, client, key, hash, failure);
-            }
-            None => self.start_read(core, client, key, hash, ReadRequest::of_client(options)),
-        }
-        None
-    }
-
-    /// Starts a read whose shard is closed or belongs to another core.
-    #[inline]
-    fn get_without_local_store(
-        &mut self,
-        core: &mut Core,
-        client: RequestId,
-        key: &[u8],
-        hash: PlacementHash,
-        options: ReadOptions,
-    ) -> Result<(), Failure> {
-        let shard = hash.shard(core.shards.owners.shards());
-        if core.cluster.is_some() && core.shards.owns(shard) {
-            check_memory_only(core, key, hash, options)?;
-            self.waiting_reads.admit()?;
-            self.start_read(
-                core,
-                CoordinatorTicket::ReadingClient(client).into(),
-                key,
-                hash,
-                ReadRequest::of_client(options),
-            );
-            return Ok(());
-        }
-        let owner = core.shards.remote_owner(shard)?;
-        self.waiting_reads.admit()?;
-        let ReadOptions { needed, after, is_memory_only } = options;
-        let kind = Batched::Read { client, hash, needed, after, is_memory_only };
-        core.shards.send_read(owner, kind, key);
-        Ok(())
-    }
-
-    /// Coordinates a read of one of this core's keys for a client of another core. The result is added to `answers`
-    /// if it is known at once, and is otherwise sent as a reply.
-    pub(super) fn coordinate_read(
-        &mut self,
-        core: &mut Core,
-        (from, client): (usize, RequestId),
-        key: &[u8],
-        hash: PlacementHash,
-        options: ReadOptions,
-        answers: &mut Answers,
-    ) {
-        if let Err(failure) = check_memory_only(core, key, hash, options) {
-            self.reply(core, ReplyTo::CoreClient { core: from, client }, Reply::Got(Err(failure)));
-        } else if core.cluster.is_none() || self.can_read_locally(core, hash, options) {
-            self.read_local(core, (from, client), key, hash, options.after, answers);
-        } else {
-            self.start_read(
-                core,
-                ReplyTo::CoreClient { core: from, client },
-                key,
-                hash,
-                ReadRequest::of_client(options),
-            );
-        }
-    }
-
-    /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
-    fn can_read_locally(&mut self, core: &mut Core, hash: PlacementHash, options: ReadOptions) -> bool {
-        let ReadOptions { needed, after, .. } = options;
-        let Some(cluster) = &core.cluster else {
-            return true;
-        };
-        let members = &cluster.members;
-        let shard = hash.shard(core.shards.owners.shards());
-        matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
-            && after == Version::ZERO
-            && core.replicas().is_complete_replica(&core.shards, hash)
-            // With N = 1, the only replica is a majority, so the read must respect promises.
-            && (members.replication_factor() > 1 || !core.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
-            && !core.shards.local(shard).is_some_and(|store| store.holds_reads_of(hash.whole_key()))
-            && self.rng.u32(..CHECK_ONE_IN) > 0
-    }
-
     /// Reads from all other replicas, because the local replica cannot be read.
     pub(super) fn read_from_other_replicas(
         &mut self,
@@ -344,6 +206,7 @@ impl Coordinator {
             options: ReadOptions::any_version(Required::Global(RequiredAcks { count: others, of: others + 1 })),
             local_unreadable: true,
             repeats: 0,
+            suspect: None,
         };
         self.start_read(core, client, key, hash, read_request);
     }
@@ -357,7 +220,7 @@ impl Coordinator {
         let hash = core.shards.partitioner().hash(&key);
         let shard = hash.shard(core.shards.owners.shards());
         if core.shards.owns(shard) {
-            return self.start_read(core, reply_to, &key, hash, ReadRequest::of_client(options));
+            return self.read_replicas(core, reply_to, &key, hash, options);
         }
         match core.shards.remote_owner(shard) {
             Ok(owner) => core.shards.send_request(owner, reply_to, CoreRequest::Read { key, needed, after }),
@@ -376,8 +239,27 @@ impl Coordinator {
     ) {
         let needed = Required::majority(core.replicas().replication_factor());
         let options = ReadOptions::any_version(needed);
-        let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0 };
+        let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0, suspect: None };
         self.start_read(core, reply_to, key, hash, read_request);
+    }
+
+    /// Reads one of this core's keys from its replicas, for a client.
+    #[inline]
+    pub(super) fn read_replicas(
+        &mut self,
+        core: &mut Core,
+        client: ReplyTo,
+        key: &[u8],
+        hash: PlacementHash,
+        options: ReadOptions,
+    ) {
+        self.start_read(core, client, key, hash, ReadRequest::of_client(options));
+    }
+
+    /// Reads a key that a multi-read has not settled.
+    pub(super) fn read_unsettled(&mut self, core: &mut Core, key: &[u8], read: &KeyRead, suspect: Option<NodeId>) {
+        let request = ReadRequest { suspect, ..ReadRequest::of_client(read.options) };
+        self.start_read(core, read.client, key, read.hash, request);
     }
 
     /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
@@ -413,6 +295,13 @@ impl Coordinator {
             || quorum.is_one() && is_sampled
             || may_check && self.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
+        let options = ReadOptions { is_one_of_many: false, ..read.options };
+        let is_special = check_all || bootstrapping || self.waiting_reads.is_lowered();
+        let may_join = read.options.is_one_of_many && needed.is_majority() && !is_special;
+        if may_join && self.multi_reads.try_add(core, now, key, KeyRead::new(client, hash, options), targets, quorum) {
+            return;
+        }
+        ask_last(targets, read.suspect);
         let mut steps = self.read_steps.take();
         let plan =
             read::ReadPlan { targets, after, own: has_local_replica.then_some(me), partial: bootstrapping, check_all };
@@ -427,7 +316,7 @@ impl Coordinator {
             purpose: read.purpose,
             key: key.into(),
             hash,
-            options: read.options,
+            options,
             has_rows,
             local_unreadable: read.local_unreadable,
             promise_check: core.replicas().promise_check_for(needed),
@@ -466,7 +355,7 @@ impl Coordinator {
 
     pub(super) fn restart_read(&mut self, core: &mut Core, pending: &PendingRead, repeats: usize) {
         let PendingRead { purpose, options, local_unreadable, .. } = *pending;
-        let read_request = ReadRequest { purpose, options, local_unreadable, repeats };
+        let read_request = ReadRequest { purpose, options, local_unreadable, repeats, suspect: None };
         self.start_read(core, pending.client, &pending.key, pending.hash, read_request);
     }
 
@@ -474,6 +363,7 @@ impl Coordinator {
     /// late as possible, because the other disks are likely to have a queue too. The budget of hedged requests does
     /// not protect those disks, since reads from memory add to it.
     pub(super) fn hedge_read(&mut self, core: &mut Core, ticket: u64, now: Instant) {
+        self.hedge_multi_read(core, ticket);
         if let Some(cluster) = &core.cluster
             && cluster.peers.latencies.are_reads_overloaded()
             && let Some(Pending::Read(pending)) = self.pending.get(ticket)
@@ -666,6 +556,15 @@ fn confine_to_zone(targets: &mut [Target], quorum: Quorum, after: Version, is_bo
     }
 }
 
+/// Has a replica that seems to be up asked only if the others are too few.
+#[inline]
+fn ask_last(targets: &mut [Target], suspect: Option<NodeId>) {
+    let target = suspect.and_then(|node| targets.iter_mut().find(|target| target.node == node));
+    if let Some(target) = target.filter(|target| target.state == PeerState::Up) {
+        target.state = PeerState::Suspect;
+    }
+}
+
 /// Returns the replica that an action asks for its row or digest.
 fn replica_read_by(action: &read::Action) -> Option<NodeId> {
     match *action {
@@ -693,18 +592,4 @@ fn client_result(outcome: read::Outcome, read: &mut ReadMachine) -> Result<Optio
         read::Outcome::TimedOut { answered, needed } => Err(Failure::TimedOut { answered, needed }),
         read::Outcome::Stale => Err(Failure::Stale),
     }
-}
-
-/// Fails if a read of one of this core's keys may not wait for a disk, and probably would. If the local replica has
-/// a key in memory, so have the others that are usually asked for it.
-#[inline]
-fn check_memory_only(core: &Core, key: &[u8], hash: PlacementHash, options: ReadOptions) -> Result<(), Failure> {
-    if options.is_memory_only && !is_in_memory(core, key, hash) { Err(Failure::Busy) } else { Ok(()) }
-}
-
-#[cold]
-fn is_in_memory(core: &Core, key: &[u8], hash: PlacementHash) -> bool {
-    let store = core.shards.local(hash.shard(core.shards.owners.shards()));
-    core.replicas().is_complete_replica(&core.shards, hash)
-        && store.is_some_and(|store| matches!(store.get(key, hash.whole_key(), |_| ()), Ok(Lookup::Answer(()))))
 }

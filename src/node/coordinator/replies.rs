@@ -74,6 +74,9 @@ impl Coordinator {
     ) {
         match tag {
             CoordinatorTag::Read(ticket, step) => self.on_peer_read(core, ticket, node, step, response),
+            CoordinatorTag::MultiRead { ticket, request } => {
+                self.on_multi_read_response(core, ticket, request.into(), response);
+            }
             CoordinatorTag::Write(ticket) => self.on_peer_write(core, ticket, node, &response),
             CoordinatorTag::Query(ticket) => {
                 self.on_query_reply(core, ticket, Some(node), quorum_query::reply_of(response));

@@ -15,7 +15,7 @@ impl Coordinator {
         waits.holds_commits = self.transactions.is_held();
         waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
         let reads = self.pending.values().filter(|request| !matches!(request, Pending::Write(_)));
-        waits.reads = reads.filter_map(unanswered_key).map(KeyHash::fingerprint).collect();
+        waits.reads = reads.flat_map(unanswered_keys).map(KeyHash::fingerprint).collect();
         let Some(cluster) = &core.cluster else {
             return waits;
         };
@@ -25,9 +25,8 @@ impl Coordinator {
             let RequestTag::Coordinator(tag) = tag else {
                 continue;
             };
-            let key = self.key_waiting_for(tag);
             let is_scan = matches!(tag, CoordinatorTag::ScanPage { scan, .. } if self.scans.is_open(scan));
-            if key.is_some() || is_scan {
+            for key in self.keys_waiting_for(tag).into_iter().map(Some).chain(is_scan.then_some(None)) {
                 let name = peers.member_table.name(node).to_owned();
                 let cause = match tag {
                     CoordinatorTag::Cas(_) => Cause::Proposer(name),
@@ -43,25 +42,26 @@ impl Coordinator {
         waits
     }
 
-    /// Returns the key of the request that still needs a member's response.
-    fn key_waiting_for(&self, tag: CoordinatorTag) -> Option<KeyHash> {
+    /// Returns the keys of the request that still needs a member's response.
+    fn keys_waiting_for(&self, tag: CoordinatorTag) -> Vec<KeyHash> {
         match tag {
-            CoordinatorTag::Read(ticket, _) | CoordinatorTag::Write(ticket) => {
-                unanswered_key(self.pending.get(ticket)?)
-            }
-            CoordinatorTag::Query(ticket) => self.queries.key_of(ticket),
-            CoordinatorTag::Cas(ticket) => self.cas.forwarded_key(ticket),
-            CoordinatorTag::SuccessorSearch(_) | CoordinatorTag::Probe | CoordinatorTag::ScanPage { .. } => None,
+            CoordinatorTag::Read(ticket, _)
+            | CoordinatorTag::MultiRead { ticket, .. }
+            | CoordinatorTag::Write(ticket) => self.pending.get(ticket).map(unanswered_keys).unwrap_or_default(),
+            CoordinatorTag::Query(ticket) => Vec::from_iter(self.queries.key_of(ticket)),
+            CoordinatorTag::Cas(ticket) => Vec::from_iter(self.cas.forwarded_key(ticket)),
+            CoordinatorTag::SuccessorSearch(_) | CoordinatorTag::Probe | CoordinatorTag::ScanPage { .. } => Vec::new(),
         }
     }
 }
 
-/// Returns the key of a read or write, unless its client has been answered and only slower replicas are left.
-fn unanswered_key(pending: &Pending) -> Option<KeyHash> {
+/// Returns the keys of a read or write, unless its client has been answered and only slower replicas are left.
+fn unanswered_keys(pending: &Pending) -> Vec<KeyHash> {
     match pending {
-        Pending::LocalRead(read) => Some(read.hash.whole_key()),
-        Pending::Read(read) => (!read.is_answered).then_some(read.hash.whole_key()),
-        Pending::Write(write) => write.unanswered_key(),
-        _ => None,
+        Pending::LocalRead(read) => vec![read.hash.whole_key()],
+        Pending::Read(read) if !read.is_answered => vec![read.hash.whole_key()],
+        Pending::MultiRead(multi) => multi.open_keys().collect(),
+        Pending::Write(write) => Vec::from_iter(write.unanswered_key()),
+        _ => Vec::new(),
     }
 }

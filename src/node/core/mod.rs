@@ -24,6 +24,7 @@ use super::messages::address::{ReplyTo, RequestTag, Timer};
 use super::messages::epoch::DrainStep;
 use super::messages::mesh::{CoreRequest, Msg, MsgKind, Reply, broadcast};
 use super::messages::outcome::Outcome;
+use super::messages::request_batch::RequestBatch;
 use super::peer::clock_bound::ClockWriter;
 use super::peer::link::peers::{NotSent, Peers};
 use super::peer::membership::Membership;
@@ -129,8 +130,8 @@ impl Core {
     /// leaves responses for its requests.
     #[inline]
     pub(crate) fn has_undelivered(&self) -> bool {
-        let Outbox { outcomes, writable, handovers, .. } = &self.outbox;
-        !(outcomes.is_empty() && writable.is_empty() && handovers.is_empty())
+        let Outbox { outcomes, answers, writable, handovers, .. } = &self.outbox;
+        !(outcomes.is_empty() && answers.is_empty() && writable.is_empty() && handovers.is_empty())
             || self.cluster().is_some_and(|cluster| cluster.peers.has_responses())
     }
 
@@ -184,6 +185,18 @@ impl Core {
                 | ReplyTo::Gather(_),
                 reply,
             ) => self.shards.reply_soon(reply_to, reply),
+        }
+    }
+
+    /// Sends the answers in a batch to their connections on core number `to`, which may be this core.
+    pub(crate) fn send_answers(&mut self, to: usize, batch: Box<RequestBatch>) {
+        self.outbox.has_replied = true;
+        if batch.answers.len() == 0 {
+            self.shards.reuse_batch(batch);
+        } else if to == self.shards.rt.core() {
+            self.outbox.answers.push_back(batch);
+        } else {
+            self.shards.return_batch(to, batch);
         }
     }
 

@@ -10,6 +10,7 @@ use crate::cluster::placement::Placement;
 use crate::node::messages::address::{AdminTicket, PeerRequestId, ReplyTo, RequestId};
 use crate::node::messages::mesh::{CoreRequest, Reply};
 use crate::node::messages::outcome::Outcome;
+use crate::node::messages::request_batch::RequestBatch;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
 
@@ -18,6 +19,8 @@ use crate::rt::net::Token;
 pub(crate) struct Outbox {
     /// Outcomes for this core's connections.
     pub outcomes: Vec<(RequestId, Outcome)>,
+    /// The answers that multi-reads have found for this core's connections.
+    pub answers: VecDeque<Box<RequestBatch>>,
     /// Connections that have output to send.
     pub writable: Vec<Token>,
     /// Connections whose large request has waited for memory. With a grant the body may be read; with `None` the

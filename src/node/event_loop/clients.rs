@@ -112,6 +112,10 @@ impl EventLoop<'_> {
     /// Passes the answers in a batch that another core has returned to their connections.
     pub(super) fn on_returned_batch(&mut self, from: usize, batch: Box<RequestBatch>) {
         self.router.core.shards.on_reads_answered(from, batch.answers.len());
+        self.deliver_answers(batch);
+    }
+
+    fn deliver_answers(&mut self, batch: Box<RequestBatch>) {
         self.router.coordinator.waiting_reads.release(batch.answers.len());
         for (token, indexes) in batch.answers.by_connection() {
             let Some(conn) = self.clients.conns.get_mut(&token) else {
@@ -158,6 +162,9 @@ impl EventLoop<'_> {
     /// Resumes the held reads whose turn has come, and delivers outcomes to their connections. Each connection sends
     /// once, however many outcomes it got.
     pub(super) fn deliver_outcomes(&mut self) {
+        while let Some(batch) = self.router.core.outbox.answers.pop_front() {
+            self.deliver_answers(batch);
+        }
         self.resume_held_reads();
         for (token, grant) in self.router.core.outbox.admitted.drain(..) {
             if let Some(conn) = self.clients.conns.get_mut(&token) {

@@ -137,6 +137,11 @@ pub(crate) enum RequestTag {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CoordinatorTag {
     Read(u64, ReadStep),
+    /// One of the requests of a multi-read.
+    MultiRead {
+        ticket: u64,
+        request: u8,
+    },
     Write(u64),
     /// A quorum query: for the newest version, or for a Paxos promise.
     Query(u64),

@@ -6,19 +6,17 @@
 use std::ops::Range;
 
 use super::address::RequestId;
+use crate::base::entries::{Entries, NO_ENTRY};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     MESH_BATCH_BYTES_MAX, MESH_BATCH_COPIED_BYTES_MAX, MESH_BATCH_KEYS_MAX, REUSED_VALUE_BYTES_MAX,
 };
-use crate::base::record::{Entry, Row, State};
+use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::node::shared::spares::Reusable;
 use crate::rt::net::Token;
-
-/// Fills the place of an entry in [`Rows`] where there is none.
-const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// Requests for the shards of one core, and their answers.
 #[derive(Default)]
@@ -48,7 +46,14 @@ pub(crate) struct Request {
 #[derive(Clone, Copy)]
 pub(crate) enum Batched {
     /// The read of one key. Its answer names the client, so the sender keeps no record of it.
-    Read { client: RequestId, hash: PlacementHash, needed: Required, after: Version, is_memory_only: bool },
+    Read {
+        client: RequestId,
+        hash: PlacementHash,
+        needed: Required,
+        after: Version,
+        is_memory_only: bool,
+        is_one_of_many: bool,
+    },
     /// A plain write, like `CoreRequest::Write`. Its reply carries the sender's ticket.
     Write { ticket: u64, shard: u16, needed: Required, epoch: u64 },
 }
@@ -56,10 +61,9 @@ pub(crate) enum Batched {
 /// The entries that the reads of a batch have found at once.
 #[derive(Default)]
 pub(crate) struct Answers {
-    /// The client of each answered read, and whether its key has an entry.
-    reads: Vec<(RequestId, bool)>,
-    /// One row for each read, without its key.
-    entries: Rows,
+    /// The client of each answered read.
+    reads: Vec<RequestId>,
+    entries: Entries,
     /// The length of the values that were copied for replies of their own.
     copied_bytes: usize,
 }
@@ -155,8 +159,8 @@ impl Answers {
         let bytes = entry.and_then(|entry| entry.value()).map_or(0, <[u8]>::len);
         let fits = bytes <= REUSED_VALUE_BYTES_MAX && self.entries.byte_len() + bytes <= MESH_BATCH_BYTES_MAX;
         if fits {
-            self.reads.push((client, entry.is_some()));
-            self.entries.push(Row { key: &[], entry: entry.unwrap_or(NO_ENTRY) });
+            self.reads.push(client);
+            self.entries.push(entry);
         }
         fits
     }
@@ -171,18 +175,16 @@ impl Answers {
     /// Iterates over the runs of consecutive answers for one connection, as ranges of indexes.
     pub(crate) fn by_connection(&self) -> impl Iterator<Item = (Token, Range<usize>)> {
         let mut end = 0;
-        self.reads.chunk_by(|(one, _), (next, _)| one.token == next.token).map(move |run| {
+        self.reads.chunk_by(|one, next| one.token == next.token).map(move |run| {
             end += run.len();
-            (run[0].0.token, end - run.len()..end)
+            (run[0].token, end - run.len()..end)
         })
     }
 
     /// Returns the client and the entry of an answered read.
     #[inline]
     pub(crate) fn get(&self, at: usize) -> (RequestId, Option<Entry<'_>>) {
-        let (client, has_entry) = self.reads[at];
-        let row = self.entries.get(at).expect("each read has a row");
-        (client, has_entry.then_some(row.entry))
+        (self.reads[at], self.entries.get(at))
     }
 }
 
@@ -198,8 +200,7 @@ impl Reusable for Box<RequestBatch> {
 
     fn memory_bytes(&self) -> usize {
         let requests = self.requests.list.capacity() * size_of::<Request>() + self.requests.rows.memory_bytes();
-        let answers =
-            self.answers.reads.capacity() * size_of::<(RequestId, bool)>() + self.answers.entries.memory_bytes();
+        let answers = self.answers.reads.capacity() * size_of::<RequestId>() + self.answers.entries.memory_bytes();
         size_of::<RequestBatch>() + requests + answers + self.waiters.capacity() * size_of::<Token>()
     }
 }
@@ -207,6 +208,7 @@ impl Reusable for Box<RequestBatch> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::record::State;
 
     fn entry(value: &[u8]) -> Option<Entry<'_>> {
         Some(Entry { version: Version { hlc: 7, origin: 1 }, state: State::Live { value, text: false } })

@@ -395,6 +395,7 @@ impl InboundLink {
             Message::Scan(_) | Message::Paxos(PaxosMessage::Prepare { .. } | PaxosMessage::FencedRead { .. }) => {
                 (true, true)
             }
+            Message::Paxos(PaxosMessage::ReadMany { versions_only, .. }) => (true, !versions_only),
             Message::Watch(WatchMessage::FeedRequest(_)) => (true, true),
             Message::Move(request) => (false, request.pull.is_some()),
             _ => (false, false),

@@ -9,12 +9,14 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
 use crate::base::condition::proposal::Needed;
+use crate::base::entries::Entries;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, JOINED_PAGES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
-    TRANSACTION_ATTEMPT_MAX,
+    FRAME_BODY_BYTES_MAX, JOINED_PAGES_MAX, KEY_BYTES_MAX, MULTI_READ_REPLY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
+    SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, TRANSACTION_ATTEMPT_MAX,
 };
-use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::base::prefetch::PREFETCH_KEYS_MAX;
+use crate::base::record::{Entry, OwnedEntry, OwnedRow, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::base::time::millis;
@@ -109,6 +111,27 @@ impl LinkContext<'_> {
             self.shards.read_later(store, miss.bytes(), key.into(), hash, promise_check, reply_to);
         }
         Ok(())
+    }
+
+    /// Reads the keys of a peer's multi-read, as far as that needs no waiting.
+    fn read_many(&self, keys: &[&[u8]], versions_only: bool) -> Box<Entries> {
+        let mut entries = Box::new(Entries::with_capacity(keys.len()));
+        let prefetches = self.shards.is_worth_prefetching();
+        for chunk in keys.chunks(PREFETCH_KEYS_MAX) {
+            if prefetches {
+                self.shards.prefetch(chunk.iter().copied());
+            }
+            for key in chunk {
+                let hash = self.shards.partitioner().hash(key);
+                let is_refused = entries.byte_len() >= MULTI_READ_REPLY_BYTES_MAX || self.is_bootstrapping(hash);
+                let push =
+                    |entry: Entry<'_>| entries.push(Some(if versions_only { entry.without_value() } else { entry }));
+                if is_refused || !self.shards.read_settled(key, hash, push) {
+                    entries.push(None);
+                }
+            }
+        }
+        entries
     }
 
     /// Stores the row of a fast write if this replica has nothing as new, and confirms that before the row is durable.
@@ -213,6 +236,10 @@ impl LinkContext<'_> {
                 Ok(())
             }
             PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
+            PaxosMessage::ReadMany { ref keys, versions_only } => {
+                writer.send(&Message::Paxos(PaxosMessage::GotMany(self.read_many(keys, versions_only))));
+                Ok(())
+            }
             PaxosMessage::FencedRead { key, fence } => self.read(writer, key, false, PromiseCheck::Fence(fence)),
             PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
                 Err(RefusalReason::Partial)
@@ -237,6 +264,7 @@ impl LinkContext<'_> {
             }
             PaxosMessage::VersionBound { .. }
             | PaxosMessage::Preempted { .. }
+            | PaxosMessage::GotMany(_)
             | PaxosMessage::Confirmed
             | PaxosMessage::Declined { .. }
             | PaxosMessage::CasResult(_) => Err(RefusalReason::Unsupported),

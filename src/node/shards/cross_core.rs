@@ -3,8 +3,10 @@
 use std::rc::Rc;
 
 use super::{PendingOp, Shards};
+use crate::base::entries::NO_ENTRY;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::base::limits::REUSED_VALUE_BYTES_MAX;
+use crate::base::record::{Entry, OwnedEntry, OwnedRow, Row};
 use crate::cluster::quorum::Required;
 use crate::node::messages::address::{ReplyTo, RequestId};
 use crate::node::messages::mesh::{CoreRequest, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
@@ -92,6 +94,10 @@ impl Shards {
         } else {
             self.port.send(core, Msg(MsgKind::ReturnedBatch(batch)));
         }
+    }
+
+    pub(crate) fn spare_batch(&mut self) -> Box<RequestBatch> {
+        self.spare_batches.take()
     }
 
     /// Keeps a returned batch for later requests, after its answers have been delivered.
@@ -213,5 +219,26 @@ impl Shards {
             }
             Err(error) => Some(Err(self.logger.unreadable(&error))),
         }
+    }
+
+    /// Passes the row of a key to `read`, or [`NO_ENTRY`] if it has none. Returns false instead unless this core has
+    /// the row in memory, its value is short, and no sync, promise or intent stands between it and a majority read.
+    #[inline]
+    pub(crate) fn read_settled(&self, key: &[u8], hash: PlacementHash, read: impl FnOnce(Entry<'_>)) -> bool {
+        let store = self.local(hash.shard(self.owners.shards()));
+        let Some(store) = store.filter(|store| !store.holds_reads_of(hash.whole_key())) else {
+            return false;
+        };
+        let got = store.get(key, hash.whole_key(), |entry| {
+            let entry = entry.unwrap_or(NO_ENTRY);
+            let is_settled = entry.value().map_or(0, <[u8]>::len) <= REUSED_VALUE_BYTES_MAX
+                && entry.intent().is_none()
+                && PromiseCheck::Enforce.check(store, key, Some(entry.version)).is_ok();
+            if is_settled {
+                read(entry);
+            }
+            is_settled
+        });
+        matches!(got, Ok(Lookup::Answer(true)))
     }
 }

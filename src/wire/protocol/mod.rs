@@ -12,7 +12,7 @@
 //! 0a to 0c                                    8b, 8c: see `history`
 //!                                             8d FullShards  count varint, shard u16*
 //! 0d, 0e                                      8e: see `moving`
-//! 10 to 17, 2c to 2e                          90 to 94, ac to ae: see `paxos`
+//! 10 to 17, 2c to 2f                          90 to 94, ac to af: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
 //!

@@ -12,8 +12,10 @@
 //! 17 Cas  held_ms u32 (not 0), the kind and the body of a Cas that has not been held
 //! 2d AcceptOver    flags u8, over version, entry, key     Written, or Declined
 //! 2e AcceptIfUnchanged  entry, key, count varint, (version, key)*     as for Accept, or Declined, or Refused
+//! 2f ReadMany      flags u8, count varint, key*           af GotMany  count varint, (entry or the state ABSENT)*
 //!
 //! flags     = Read: 1 DIGEST    Prepare, AcceptOver: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    Declined: 1 BOUND
+//!             ReadMany: 1 VERSIONS_ONLY
 //! ```
 //!
 //! [`super::cas`] encodes `Cas` and `CasResult`.
@@ -21,10 +23,14 @@
 use super::{Message, cas};
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::condition::proposal::{Proposal, Verdict};
+use crate::base::entries::Entries;
 use crate::base::limits::{MESSAGE_ROWS_MAX, TRANSACTION_ITEMS_MAX};
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
-use crate::wire::codec::{Malformed, put_row, put_rows, read_flags, read_key, read_row, read_rows, read_version};
+use crate::wire::codec::{
+    ABSENT, Malformed, put_entry, put_row, put_rows, read_entry, read_flags, read_key, read_row, read_rows,
+    read_version,
+};
 use crate::wire::small_list::SmallList;
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
@@ -48,6 +54,8 @@ pub(crate) enum PaxosMessage<'a> {
     /// A read that respects promises. It is like a plain read, but the reply is `Preempted` if a ballot above the
     /// replica's row is promised.
     Read { key: &'a [u8], digest_only: bool },
+    /// Like `Read`, for many keys of one core. With `versions_only`, the rows in `GotMany` have empty values.
+    ReadMany { keys: SmallList<&'a [u8]>, versions_only: bool },
     /// Like `Read` for the whole row, and the replica promises no ballot below `fence` for the key afterwards.
     FencedRead { key: &'a [u8], fence: Version },
     /// Paxos prepare: the replica promises the ballot durably, and returns its row. `only_adds_data` says that a
@@ -66,6 +74,9 @@ pub(crate) enum PaxosMessage<'a> {
     /// The reply to an accept whose precondition does not hold, so that nothing is stored. For `AcceptIfNewest`,
     /// `bound` is a version that the key does not exceed, if the replica can tell.
     Declined { bound: Option<Version> },
+    /// The reply to `ReadMany`, with an item for each key. That is `None` if the key needs a `Read` of its own, and a
+    /// tombstone with the version zero if it has no row.
+    GotMany(Box<Entries>),
     /// The reply to `Cas`.
     CasResult(Verdict),
 }
@@ -79,10 +90,12 @@ const ACCEPT_IF_NEWEST: u8 = 0x16;
 const HELD_CAS: u8 = 0x17;
 const ACCEPT_OVER: u8 = 0x2d;
 const ACCEPT_IF_UNCHANGED: u8 = 0x2e;
+const READ_MANY: u8 = 0x2f;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
 const CONFIRMED: u8 = 0x93;
 const DECLINED: u8 = 0x94;
+const GOT_MANY: u8 = 0xaf;
 
 impl<'a> PaxosMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
@@ -93,6 +106,8 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::AcceptOver { .. } => ACCEPT_OVER,
             PaxosMessage::AcceptIfUnchanged { .. } => ACCEPT_IF_UNCHANGED,
             PaxosMessage::Read { .. } => READ,
+            PaxosMessage::ReadMany { .. } => READ_MANY,
+            PaxosMessage::GotMany(_) => GOT_MANY,
             PaxosMessage::FencedRead { .. } => FENCED_READ,
             PaxosMessage::Prepare { .. } => PREPARE,
             PaxosMessage::Cas { proposal, held_ms: 0, .. } => cas::proposal_kind(proposal),
@@ -110,9 +125,13 @@ impl<'a> PaxosMessage<'a> {
         match self {
             PaxosMessage::VersionQuery { horizon, keys } => {
                 put_version(out, *horizon);
-                put_varint(out, keys.len() as u64);
-                keys.iter().for_each(|key| put_prefixed(out, key));
+                put_keys(out, keys);
             }
+            PaxosMessage::ReadMany { keys, versions_only } => {
+                out.push(u8::from(*versions_only));
+                put_keys(out, keys);
+            }
+            PaxosMessage::GotMany(entries) => put_entries(out, entries),
             PaxosMessage::Accept { rows } => put_rows(out, rows.iter().copied()),
             PaxosMessage::AcceptIfNewest { row } => put_row(out, row),
             PaxosMessage::AcceptOver { row, over, only_adds_data } => {
@@ -190,6 +209,12 @@ impl<'a> PaxosMessage<'a> {
                 let key = read_key(cursor)?;
                 Message::Paxos(Self::Read { key, digest_only }).ending_at(cursor)
             }
+            READ_MANY => {
+                let versions_only = flag(cursor)?;
+                let keys = read_keys(cursor)?;
+                Message::Paxos(Self::ReadMany { keys, versions_only }).ending_at(cursor)
+            }
+            GOT_MANY => Message::Paxos(Self::GotMany(read_entries(cursor)?)).ending_at(cursor),
             FENCED_READ => {
                 let fence = read_version(cursor)?;
                 let key = read_key(cursor)?;
@@ -254,13 +279,46 @@ fn read_accept_if_unchanged<'a>(cursor: &mut Cursor<'a>) -> Result<Message<'a>, 
     Message::Paxos(PaxosMessage::AcceptIfUnchanged { row, versions }).ending_at(cursor)
 }
 
+fn put_keys(out: &mut Vec<u8>, keys: &[&[u8]]) {
+    put_varint(out, keys.len() as u64);
+    for key in keys {
+        put_prefixed(out, key);
+    }
+}
+
 fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<&'a [u8]>, Malformed> {
-    let count = cursor.varint()?;
-    if !(1..=MESSAGE_ROWS_MAX as u64).contains(&count) {
-        return Err(Malformed);
+    let count = read_item_count(cursor)?;
+    if count == 1 {
+        return read_key(cursor).map(SmallList::One);
     }
-    match count {
-        1 => read_key(cursor).map(SmallList::One),
-        _ => (0..count).map(|_| read_key(cursor)).collect(),
+    let mut keys = Vec::with_capacity(count);
+    for _ in 0..count {
+        keys.push(read_key(cursor)?);
     }
+    Ok(keys.into())
+}
+
+fn put_entries(out: &mut Vec<u8>, entries: &Entries) {
+    put_varint(out, entries.len() as u64);
+    for at in 0..entries.len() {
+        match entries.get(at) {
+            Some(entry) => put_entry(out, &entry),
+            None => out.push(ABSENT),
+        }
+    }
+}
+
+fn read_entries(cursor: &mut Cursor<'_>) -> Result<Box<Entries>, Malformed> {
+    let count = read_item_count(cursor)?;
+    let mut entries = Box::new(Entries::with_capacity(count));
+    for _ in 0..count {
+        entries.push(read_entry(cursor)?);
+    }
+    Ok(entries)
+}
+
+/// Reads the length of a list that is not empty, and whose items have at least one byte each.
+fn read_item_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
+    let count = usize::try_from(cursor.varint()?).map_err(|_| Malformed)?;
+    (1..=MESSAGE_ROWS_MAX.min(cursor.rest().len())).contains(&count).then_some(count).ok_or(Malformed)
 }

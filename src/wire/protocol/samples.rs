@@ -9,6 +9,7 @@ use crate::base::changefeed::durable::{DurablePosition, DurableRequest, DurableR
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, FollowerUpdate, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
+use crate::base::entries::Entries;
 use crate::base::history::key_times::KeyTimes;
 use crate::base::history::{DisplacedPage, DisplacedRequest, PageEnd};
 use crate::base::member::timeline::Position;
@@ -238,6 +239,9 @@ pub(crate) fn all() -> Vec<Message<'static>> {
 
 /// One sample of each kind that the golden file lacks.
 pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
+    let mut entries = Box::<Entries>::default();
+    entries.push(Some(rows()[0].entry));
+    entries.push(None);
     let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version(5), result)));
     let [catch_up, catch_up_page, _] = catch_up_messages();
     let shard = ShardOf { shard: 1, shards: 2 };
@@ -280,6 +284,8 @@ pub(crate) fn without_golden_bytes() -> Vec<Message<'static>> {
         Message::Paxos(PaxosMessage::AcceptIfNewest { row: rows()[0] }),
         Message::Paxos(PaxosMessage::AcceptOver { row: rows()[0], over: version(4), only_adds_data: true }),
         Message::Paxos(PaxosMessage::AcceptIfUnchanged { row: rows()[0], versions: vec![(b"k", version(4))] }),
+        Message::Paxos(PaxosMessage::ReadMany { keys: vec![&b"k"[..], b"l"].into(), versions_only: true }),
+        Message::Paxos(PaxosMessage::GotMany(entries)),
         Message::Paxos(PaxosMessage::Confirmed),
         Message::Paxos(PaxosMessage::Declined { bound: Some(version(5)) }),
         Message::FullShards(vec![3, 258]),

@@ -1,6 +1,7 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
+use crate::base::entries::{Entries, NO_ENTRY};
 use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::member::timeline::Position;
@@ -36,22 +37,16 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     assert_eq!(message.kind(), kind, "{context}");
     let again = body(&message);
     assert_eq!(Message::read(message.kind(), &again), Ok(message.clone()), "{context}");
-    let rows = match &message {
-        Message::Write { rows } => Some((rows.to_vec(), rows.clone().into_vec().capacity() * size_of::<Row<'_>>())),
-        Message::Page { rows, .. } => {
-            // A vector has room for a few items, however few were reserved.
-            let mut smallest = Rows::default();
-            smallest.reserve(1, 1);
-            Some((rows.iter().collect(), rows.memory_bytes().saturating_sub(smallest.memory_bytes())))
+    let (key_lengths, memory): (Vec<usize>, usize) = match message {
+        Message::Write { rows } => {
+            let rows = rows.into_vec();
+            (rows.iter().map(|row| row.key.len()).collect(), rows.capacity() * size_of::<Row<'_>>())
         }
-        _ => None,
+        Message::Page { rows, .. } => (rows.iter().map(|row| row.key.len()).collect(), rows.memory_bytes()),
+        _ => return true,
     };
-    if let Some((rows, memory)) = rows {
-        assert!(memory <= 4 * bytes.len(), "{context}: {memory}");
-        for row in rows {
-            assert!((1..=KEY_BYTES_MAX).contains(&row.key.len()), "{context}");
-        }
-    }
+    assert!(memory <= 4 * bytes.len(), "{context}: {memory}");
+    assert!(key_lengths.iter().all(|length| (1..=KEY_BYTES_MAX).contains(length)), "{context}");
     true
 }
 
@@ -61,7 +56,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
     for message in samples::all().into_iter().chain(samples::without_golden_bytes()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
-        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2e | 0x7f);
+        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x0e | 0x10..=0x2f | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
@@ -93,6 +88,10 @@ fn the_messages_of_the_fast_paths_have_stable_bytes() {
     let version = Version { hlc: 5, origin: 7 };
     let version_bytes = [&5u64.to_le_bytes()[..], &[7, 0, 0, 0]].concat();
     let row = Row { key: b"k", entry: Entry { version, state: State::text("xy") } };
+    let mut entries = Entries::default();
+    for entry in [Some(row.entry), None, Some(NO_ENTRY)] {
+        entries.push(entry);
+    }
     for (message, kind, body) in [
         (PaxosMessage::AcceptIfNewest { row }, 0x16, [&[2][..], &version_bytes, b"\x02xy\x01k"].concat()),
         (
@@ -104,6 +103,16 @@ fn the_messages_of_the_fast_paths_have_stable_bytes() {
             PaxosMessage::AcceptIfUnchanged { row, versions: vec![(b"a", version)] },
             0x2e,
             [&[2][..], &version_bytes, b"\x02xy\x01k\x01", &version_bytes, b"\x01a"].concat(),
+        ),
+        (
+            PaxosMessage::ReadMany { keys: vec![&b"a"[..], b"bc"].into(), versions_only: true },
+            0x2f,
+            b"\x01\x02\x01a\x02bc".into(),
+        ),
+        (
+            PaxosMessage::GotMany(Box::new(entries)),
+            0xaf,
+            [&[3, 2][..], &version_bytes, b"\x02xy\x03\x00", &[0; 12]].concat(),
         ),
         (PaxosMessage::Confirmed, 0x93, Vec::new()),
         (PaxosMessage::Declined { bound: None }, 0x94, vec![0]),

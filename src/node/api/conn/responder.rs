@@ -229,7 +229,7 @@ impl Responder {
                     Ok(needed) => {
                         let is_first = self.pipeline.is_empty();
                         let is_memory_only = self.shedding.is_memory_only() && is_first;
-                        let required = ReadOptions { needed, after, is_memory_only };
+                        let required = ReadOptions { needed, after, is_memory_only, is_one_of_many: false };
                         return match get::start(context, options, request_id, is_first, key, required, tags) {
                             Ok(None) => {}
                             Ok(Some(state)) => self.push_read(context, request_id, Slot { options, state }),

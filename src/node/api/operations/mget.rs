@@ -121,7 +121,11 @@ impl MultiGet {
     /// the key as their part. A key that finds no room stays unread until the connection has its turn.
     fn start_wave(&mut self, context: &mut Context<'_>, call: Call, read_hold: &mut ReadHold) -> Result<(), Denied> {
         let needed = context.core.admission().read_quorum(self.level)?;
-        let required = ReadOptions { is_memory_only: call.is_memory_only, ..ReadOptions::any_version(needed) };
+        let required = ReadOptions {
+            is_memory_only: call.is_memory_only,
+            is_one_of_many: true,
+            ..ReadOptions::any_version(needed)
+        };
         // A wave usually leaves room for other reads. After a hold it takes all that is free, or the multi-get would
         // have to queue again for each key.
         let reads = &context.coordinator.waiting_reads;
@@ -146,6 +150,7 @@ impl MultiGet {
             self.unread.pop();
             started += 1;
         }
+        context.coordinator.send_multi_read(context.core, context.core.shards.rt.core());
         context.encoder.counters.add(Metric::MgetKeys, started as u64);
         Ok(())
     }

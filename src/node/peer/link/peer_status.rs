@@ -16,7 +16,7 @@ use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
     PROTOCOL_VERSION, PROTOCOL_VERSION_FAST_ROUNDS, PROTOCOL_VERSION_FOLLOWERS, PROTOCOL_VERSION_HELD_CAS,
-    PROTOCOL_VERSION_MARKED_PROMISES, describe_too_old,
+    PROTOCOL_VERSION_MARKED_PROMISES, PROTOCOL_VERSION_MULTI_READS, describe_too_old,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -49,7 +49,14 @@ impl Peers {
 
     /// True if a request for this key would go straight to the peer's core that owns it.
     pub(crate) fn reaches_owner_of(&self, node: NodeId, hash: PlacementHash) -> bool {
-        self.peers[node.index()].reaches_owner_of(hash)
+        self.peers[node.index()].reachable_owner_of(hash).is_some()
+    }
+
+    /// Returns the peer's core that owns a key, if it can be asked for that key in a multi-read.
+    #[inline]
+    pub(crate) fn core_for_multi_read(&self, node: NodeId, hash: PlacementHash) -> Option<usize> {
+        let peer = &self.peers[node.index()];
+        peer.reachable_owner_of(hash).filter(|_| peer.protocol_version >= PROTOCOL_VERSION_MULTI_READS)
     }
 
     /// True if a peer can be told for how long a forwarded request has been held back.

@@ -6,6 +6,7 @@
 use super::cause::Cause;
 use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
+use crate::base::entries::Entries;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::history::DisplacedPage;
 use crate::base::member::NodeId;
@@ -152,6 +153,7 @@ pub(crate) enum PeerResponse {
     Displaced(Box<DisplacedPage>),
     Got(Option<OwnedEntry>),
     Digest(Digest),
+    GotMany(Box<Entries>),
     Page(Page),
     /// The range that anti-entropy has compared is equal on both replicas.
     Same,
@@ -192,6 +194,7 @@ pub(super) fn measured_by(tag: RequestTag, message: &Message<'_>) -> Option<Meas
         (RequestTag::Coordinator(CoordinatorTag::Read(_, ReadStep::FullRow | ReadStep::Digest)), _) => {
             Some(Measured::Read)
         }
+        (RequestTag::Coordinator(CoordinatorTag::MultiRead { .. }), _) => Some(Measured::Read),
         (RequestTag::Coordinator(CoordinatorTag::Write(_)), _) => Some(Measured::Write),
         (_, Message::Paxos(PaxosMessage::VersionQuery { .. })) => Some(Measured::Query),
         _ => None,
@@ -238,9 +241,11 @@ impl Peer {
         self.core_for_shard(hash.map(|hash| hash.shard(self.shards)))
     }
 
-    /// True if the link to the core that owns the key is open.
-    pub(super) fn reaches_owner_of(&self, hash: PlacementHash) -> bool {
-        self.shards > 0 && self.links[self.owner_of(hash.shard(self.shards))].is_open()
+    /// Returns the core that owns the key, if the link to it is open.
+    #[inline]
+    pub(super) fn reachable_owner_of(&self, hash: PlacementHash) -> Option<usize> {
+        let owner = (self.shards > 0).then(|| self.owner_of(hash.shard(self.shards)))?;
+        self.links[owner].is_open().then_some(owner)
     }
 
     fn owner_of(&self, shard: u16) -> usize {
@@ -322,6 +327,7 @@ impl PeerResponse {
             Message::Paxos(PaxosMessage::VersionBound { version, is_incomplete }) => {
                 PeerResponse::Bound { version, is_incomplete }
             }
+            Message::Paxos(PaxosMessage::GotMany(ref mut entries)) => PeerResponse::GotMany(std::mem::take(entries)),
             Message::Paxos(PaxosMessage::Preempted { by }) => PeerResponse::Preempted(by),
             Message::Paxos(PaxosMessage::Declined { bound }) => PeerResponse::Declined(bound),
             Message::Paxos(PaxosMessage::CasResult(verdict)) => PeerResponse::Verdict(verdict),

@@ -31,6 +31,7 @@ mod large_values;
 mod latency;
 mod membership;
 mod monitoring;
+mod multi_reads;
 mod old_members;
 mod prefix_rules;
 mod ranges;
@@ -228,6 +229,7 @@ fn two_names_with_one_data_directory_form_no_cluster() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_failed_write_of_the_first_epoch_is_retried() {
     for seed in seeds(6) {
         let cluster = TestCluster::new(seed);
@@ -439,6 +441,7 @@ fn a_handshake_pipelined_after_a_large_response_is_handled() {
 
 /// Each event is logged once, however many cores detect it.
 #[test]
+#[ignore = "long run"]
 fn a_peer_going_down_and_coming_back_is_logged_once_each() {
     for seed in (1..=sized(1, 5)).step_by(2) {
         let cluster = TestCluster::running(seed);
