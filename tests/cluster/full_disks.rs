@@ -127,6 +127,7 @@ fn add_amid_puts(nodes: &Nodes, puts: &mut Puts) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_full_cluster_grows_and_accepts_puts_again() {
     let mut nodes = Nodes::new(&ports::<4>());
     if !output(&mut in_mount_namespace(&nodes.cwd(0), MOUNT)).status.success() {

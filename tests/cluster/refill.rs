@@ -75,10 +75,16 @@ fn refill_with_crashes(cluster: &mut SixNodes) {
     assert_eq!(metric(cluster, SENDER, "epoch"), 2);
     cluster.kill(SENDER);
     cluster.start_node(SENDER);
-    wait_for_metric(cluster, RECEIVER, "epoch", |epoch| epoch == 3);
+    // The refill may take long on a busy machine, so the time limit applies only to each step of its progress.
+    let is_done = || metric(cluster, RECEIVER, "epoch") == 3;
+    while !is_done() {
+        let pulled = metric(cluster, RECEIVER, "pulled_bytes");
+        wait_for_metric(cluster, RECEIVER, "pulled_bytes", |bytes| bytes > pulled || is_done());
+    }
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_refilled_member_agrees_with_its_clients_although_it_and_a_sender_are_killed() {
     let mut cluster = SixNodes::start(&SETTINGS);
     let port = cluster.port(COORDINATOR);

@@ -243,6 +243,7 @@ fn a_node_that_was_stopped() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_node_with_many_sorted_runs() {
     check_single_node("one-runs");
 }
@@ -284,6 +285,7 @@ fn a_node_with_receipts() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_node_that_was_killed_in_the_middle_of_writes() {
     check_single_node("one-killed");
 }

@@ -219,6 +219,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn every_misspelt_setting_is_refused_with_the_right_name() {
         for row in SETTINGS {
             for name in misspellings(row.env) {

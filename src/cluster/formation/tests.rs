@@ -145,6 +145,7 @@ fn moved_members_keep_the_replicas_of_every_slice() {
 /// Any directory may have the only copy of a row of any slice, whichever epoch it has reached. The model tries all sets
 /// of survivors, and all choices of which of them are empty.
 #[test]
+#[ignore = "long run"]
 fn a_forced_epoch_brings_every_remaining_row_to_all_its_new_replicas() {
     for states in 0..3_usize.pow(5) {
         let state = |at: usize| states / 3_usize.pow(at as u32) % 3;

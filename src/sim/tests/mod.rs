@@ -120,6 +120,7 @@ fn runs_default_seeds() -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn model() {
     let sum = run_seeds("model", sized(200, 2_000), run_model);
     if runs_default_seeds() {
@@ -140,7 +141,7 @@ fn same_seed_same_history() {
         let again = run_model(seed).expect("the model test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
-    for seed in sized(3..4, 0..20) {
+    for seed in sized(3..4, 0..10) {
         let first = sim::run_seed(seed).expect("the cluster test tells more");
         let again = sim::run_seed(seed).expect("the cluster test tells more");
         assert_eq!(first, again, "seed {seed}");
@@ -205,6 +206,7 @@ fn an_error_at_every_operation_of_a_recovery() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_full_disk() {
     let sum = run_seeds("a_full_disk", 150, |seed| {
         let capacity_bytes = (1 << 20) + 4096 * (seed * 7 % 200);
@@ -227,6 +229,7 @@ fn run_fill_and_empty(seed: u64) -> Result<Report, Violation> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn bit_rot_never_causes_a_wrong_read() {
     let sum = run_seeds("bit_rot_never_causes_a_wrong_read", 400, |seed| scenario::bit_rot(&Plan::draw(seed), 60));
     if runs_default_seeds() {

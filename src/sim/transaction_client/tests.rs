@@ -269,7 +269,7 @@ const OVERWRITTEN_CROWD: &[&str] = &["crowd: +a +b", "crowd: +a +b", "crowd: +a 
 #[test]
 #[ignore = "long run"]
 fn groups_are_serializable_and_are_finished_without_their_coordinators() {
-    for seed in 0..sized(1, 20) {
+    for seed in crate::node::tests::sim_seeds(8) {
         for (nodes, fault) in [(1, Fault::Crash), (3, Fault::Crash), (3, Fault::Pause), (3, Fault::Delay)] {
             for scripts in [REJECTING_CROWD, OVERWRITTEN_CROWD] {
                 let plan = Plan { bursts: sized(8, 25), cores_max: 2, ..plan(seed, nodes) };

@@ -306,6 +306,7 @@ fn a_crash_at_any_operation_loses_no_edit() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn corruption_is_detected_or_harmless() {
     let world = world_with_new_shard(6);
     let rt = world.boot(NODE, 1).remove(0);

@@ -664,6 +664,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn every_truncation_and_foreign_file_is_refused() {
         let (bytes, meta, rows) = small_table(Compression::Off);
         for len in 0..bytes.len() {

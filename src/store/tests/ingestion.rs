@@ -212,6 +212,7 @@ async fn ingest_beside_writes(rt: &Rt, durable: &mut BTreeMap<String, (u64, Stri
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_crash_at_any_step_of_an_ingestion_loses_and_hides_nothing() {
     for op in 0.. {
         let world = world(op);

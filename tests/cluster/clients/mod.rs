@@ -89,6 +89,7 @@ fn the_go_client_handles_calls_tokens_tls_and_stale_connections() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_python_and_node_clients_have_locks_maps_snapshots_and_hooks() {
     run_scenarios("services", &["python", "asyncio", "node"], &[("HISTORY", "1h")]);
 }

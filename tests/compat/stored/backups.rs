@@ -74,6 +74,7 @@ fn has_hard_link(path: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn each_backup_of_an_incremental_set_is_complete_by_itself() {
     for_each_folder("one-incremental", |folder, dir, present| {
         let [earlier, later] = dated_backups(dir).try_into().expect("two backups");

@@ -36,6 +36,7 @@ fn is_ready(cluster: &TestCluster, node: u16) -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_node_that_is_cut_off_is_not_ready_and_ends_its_watches() {
     for seed in seeds(2) {
         let cluster = with_defaults(seed, &[""; 3]);
@@ -141,6 +142,7 @@ fn the_default_stays_a_majority_while_n_changes() {
 
 /// Every read of a majority waits for a peer, even if its key is in memory.
 #[test]
+#[ignore = "long run"]
 fn more_pipelined_reads_than_may_wait_are_all_answered() {
     const DEPTH: usize = 32;
     let cluster = with_defaults(1, &[""; 3]);

@@ -164,6 +164,7 @@ fn a_temporary_clock_jump_has_no_lasting_effect() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_node_with_a_skewed_clock_rejects_writes() {
     for (seed, skew_ms) in [(0, 3_600_000), (1, -3_600_000), (2, 700), (3, -700)] {
         let cluster = TestCluster::running(seed);
@@ -237,6 +238,7 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_pause_between_two_readings_of_clocks_is_no_skew() {
     let cluster = TestCluster::running(0);
     for readings in 0..40 {

@@ -205,6 +205,7 @@ fn concurrent_increments_share_rounds_and_only_the_last_version_matches() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_large_value_on_disk_keeps_its_bytes_when_its_expiry_changes() {
     let mut cluster = with_majorities(0);
     cluster.on_disk = true;

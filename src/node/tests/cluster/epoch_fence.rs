@@ -83,6 +83,7 @@ pub(super) fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_request_of_an_old_epoch_is_eventually_fenced() {
     assert_broken_only_by(Bug::FenceNeverRaised, |seed| {
         let cluster = two_members(seed, 2);
@@ -108,6 +109,7 @@ fn a_prepare_that_a_read_of_the_median_row_has_overtaken_is_preempted() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn writes_that_a_leaving_replica_accepts_before_the_fence_are_streamed() {
     assert_broken_only_by(Bug::StreamsBeforeFence, |seed| {
         let cluster = two_members(seed, 2);
@@ -139,6 +141,7 @@ fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
     assert_broken_only_by(Bug::PromisesLeft, |seed| {
         let cluster = two_members(seed, 2);

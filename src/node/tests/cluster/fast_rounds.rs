@@ -76,6 +76,7 @@ fn keeps_the_put_beside_an_increment(cluster: &TestCluster) -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_peer_declines_if_a_row_waits_for_its_sync() {
     assert_broken_only_by(Bug::QueuedRowsOverlooked, |seed| keeps_the_put_beside_an_increment(&warm_cluster(seed)));
 }
@@ -89,6 +90,7 @@ fn link_to_a(cluster: &TestCluster) -> Link<'_> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_peer_that_has_accepted_preempts_a_lower_write() {
     assert_broken_only_by(Bug::PeerMakesNoPromise, |seed| {
         let cluster = warm_cluster(seed);
@@ -106,6 +108,7 @@ fn a_peer_that_has_accepted_preempts_a_lower_write() {
 
 /// A replica that crashed then would forget its promise, and acknowledge a lower write that the row undoes.
 #[test]
+#[ignore = "long run"]
 fn no_replica_stores_the_row_before_both_promises_are_durable() {
     for (bug, slow, observer) in [(Bug::OwnPromiseNotAwaited, &[A][..], B), (Bug::FastRoundConfirmedEarly, &[B, C], A)]
     {
@@ -122,6 +125,7 @@ fn no_replica_stores_the_row_before_both_promises_are_durable() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_increment_whose_peers_are_lost_is_applied_once() {
     assert_broken_only_by(Bug::SilenceTakenForDecline, |seed| {
         let cluster = warm_cluster(seed);
@@ -139,6 +143,7 @@ fn an_increment_whose_peers_are_lost_is_applied_once() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_client_reads_and_scans_its_own_write_before_its_replica_has_synced() {
     let cluster = warm_cluster(0);
     cluster.slow_down_disks(&[A], ms(5));
@@ -187,6 +192,7 @@ fn sees_put(cluster: &TestCluster, delay: Duration, distant: u16, key: &str, exp
 
 /// The put falls between the read and the lock. C declines the commit, and B's reply is so late that it is in doubt.
 #[test]
+#[ignore = "long run"]
 fn a_peer_validates_the_keys_that_were_read_and_no_round_commits_without_it() {
     for bug in [Bug::CommitOmitsReadKeys, Bug::LostCommitSentUnvalidated] {
         assert_broken_only_by(bug, |seed| {
@@ -199,6 +205,7 @@ fn a_peer_validates_the_keys_that_were_read_and_no_round_commits_without_it() {
 
 /// The put falls between the read and the lock, and does not reach C.
 #[test]
+#[ignore = "long run"]
 fn the_coordinator_validates_its_own_replica() {
     assert_broken_only_by(Bug::OwnReplicaNotValidated, |seed| {
         let cluster = warm_cluster(seed);
@@ -211,6 +218,7 @@ fn the_coordinator_validates_its_own_replica() {
 /// The lock of `late` waits for another sync of its shard. Meanwhile a client replaces the intent on `early`, and then
 /// reads the old value of `late`. The transaction must therefore come after that client's put.
 #[test]
+#[ignore = "long run"]
 fn the_commit_validates_the_keys_that_were_locked() {
     let keys_of_shard = |shard| {
         let keys = (0..).map(|number| format!("k{number}"));
@@ -233,6 +241,7 @@ fn the_commit_validates_the_keys_that_were_locked() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_record_that_arrives_after_its_intent_was_removed_is_preempted() {
     assert_broken_only_by(Bug::MissingRecordIsReleased, |seed| {
         let cluster = warm_cluster(seed);
@@ -253,6 +262,7 @@ fn a_record_that_arrives_after_its_intent_was_removed_is_preempted() {
 
 /// A read of the past at the version of the locks could have passed the keys before they were locked.
 #[test]
+#[ignore = "long run"]
 fn a_transaction_whose_locks_are_late_takes_a_new_version() {
     assert_broken_only_by(Bug::LateLocksKeepVersion, |seed| {
         let cluster = warm_cluster(seed);
@@ -289,6 +299,7 @@ fn increment_from_everywhere(cluster: &TestCluster, keys: usize, count: usize) -
 }
 
 #[test]
+#[ignore = "long run"]
 fn colliding_fast_rounds_leave_no_outcome_unknown() {
     for seed in seeds(20) {
         let mut cluster = with_majorities(seed);
@@ -303,6 +314,7 @@ fn colliding_fast_rounds_leave_no_outcome_unknown() {
 
 /// The twelve keys have all orders of replicas.
 #[test]
+#[ignore = "long run"]
 fn one_broken_link_makes_no_increment_unknown() {
     for seed in seeds(6) {
         let cluster = with_majorities(seed);

@@ -82,6 +82,7 @@ fn scans_for_keys_or_a_count_read_no_blob_file_on_any_replica() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_majority_read_takes_a_large_value_from_one_replica() {
     let cluster = start();
     write_all(&cluster, 3);

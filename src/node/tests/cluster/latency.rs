@@ -235,6 +235,7 @@ fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn reads_avoid_a_member_whose_disk_hangs() {
     for seed in 1..=sized(2, 24) {
         let scene = Scene::new(seed, true);

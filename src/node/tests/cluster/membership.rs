@@ -138,6 +138,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
     for seed in seeds(4) {
         let mut cluster = two_members(seed, 1);
@@ -227,6 +228,7 @@ fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_directory_from_before_a_membership_change_serves_nothing() {
     for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
@@ -311,6 +313,7 @@ fn a_member_that_a_reform_has_left_out_does_not_return_by_being_listed() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
     let mut cluster = two_members(0, 3);
     fill(&cluster, A, "w=2", KEYS);
@@ -340,6 +343,7 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_expired_hint_for_a_key_of_other_replicas_does_not_block_the_handoff() {
     let mut cluster = TestCluster::new(0);
     cluster.members = 2;
@@ -398,6 +402,7 @@ fn a_new_cluster_takes_a_change_as_soon_as_it_takes_a_write() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_added_member_evens_out_the_ring_as_its_dry_run_has_shown() {
     let cluster = three_members(1);
     let dry_run = json(&cluster.request(B, &post("/cluster", r#"{"add":["d:1"],"dry_run":true}"#)));

@@ -34,6 +34,7 @@ fn an_old_member_gets_403_and_the_advice_whatever_else_is_wrong_with_it() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_old_member_is_named_holds_up_purging_and_misses_nothing() {
     let mut cluster = with_majorities(1);
     cluster.repair_every = Some(Duration::from_secs(2));

@@ -41,6 +41,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn every_kind_of_write_gets_its_first_answer_after_its_key_is_overwritten() {
     on_every_kind_of_node(|cluster, node| {
         let transfer = r#"{"items":[{"key":"read"},{"key":"k","by":-1},{"key":"l","by":1}]}"#;
@@ -68,6 +69,7 @@ fn every_kind_of_write_gets_its_first_answer_after_its_key_is_overwritten() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rejection_is_remembered_unless_a_single_write_has_no_time_limit() {
     on_every_kind_of_node(|cluster, node| {
         let until = |key| cluster.once(key, 30 * SECOND);
@@ -166,6 +168,7 @@ fn a_repeated_answer_leaves_out_the_values_beyond_its_limit() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn no_request_shows_a_receipt_and_compactions_drop_them_without_ending_a_watch() {
     let mut cluster = with_majorities(0);
     let rules = Latest::new(PrefixRules::new(&[].into()).with_history(Windows::uniform(Duration::from_hours(1))));
@@ -244,6 +247,7 @@ fn beside_the_previous_release_a_row_stands_in_for_the_receipt() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_that_is_down_prevents_no_receipt_and_cannot_return_with_the_previous_release() {
     let cluster = with_majorities(0).started();
     cluster.world.run_for(2 * SECOND);

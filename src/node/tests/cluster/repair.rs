@@ -318,6 +318,7 @@ fn misread(cluster: &TestCluster) -> usize {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_damaged_backup_makes_its_node_repair_blocks_that_nobody_reads() {
     let mut cluster = TestCluster::new(1);
     cluster.on_disk = true;

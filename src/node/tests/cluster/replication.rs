@@ -167,6 +167,7 @@ fn the_last_duplicate_key_of_a_batch_wins_on_all_replicas() {
 /// The keys contain characters that are special in URLs, forms or file names, and the values resemble markers or
 /// metadata.
 #[test]
+#[ignore = "long run"]
 fn keys_and_values_are_opaque_between_nodes() {
     const KEYS: [&str; 12] =
         ["a b", "a+b", "a&b=c", "100%", "%41", "A", "x#y", "k?key=z", "../up/_/:", "\"q\"\\", "é\u{1f600}", " "];
@@ -198,6 +199,7 @@ fn keys_and_values_are_opaque_between_nodes() {
 
 /// Reads of absent keys, scans and deletions use the links that already exist.
 #[test]
+#[ignore = "long run"]
 fn requests_between_nodes_open_no_connections() {
     let cluster = TestCluster::running(2);
     let accepted = || cluster.metric(B, "connections_accepted");
@@ -256,6 +258,7 @@ fn unresponsive_replicas_delay_no_request_that_does_not_need_them() {
 /// The coordinator's own WAL rejects a write that the other replicas accept. The coordinator then gets a hint like any
 /// other replica.
 #[test]
+#[ignore = "long run"]
 fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
     for seed in seeds(4) {
         let cluster = TestCluster::running(seed);

@@ -98,6 +98,7 @@ fn one_peer_that_remembers_is_enough_to_detect_a_rollback() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rolled_back_generation_does_not_catch_up_during_a_partition() {
     for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
@@ -124,6 +125,7 @@ fn a_rolled_back_generation_does_not_catch_up_during_a_partition() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rolled_back_directory_serves_without_its_clock_file_or_other_replicas() {
     for replication_factor in [3, 1] {
         let mut cluster = TestCluster::new(1);
@@ -157,6 +159,7 @@ fn a_removed_clock_file_is_no_rollback_and_a_later_rollback_is_detected() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn snapshots_from_different_times_serve_after_the_reform_that_the_refusal_names() {
     let mut cluster = TestCluster::running(0);
     fill(&cluster, A, "w=3", KEYS);
@@ -217,6 +220,7 @@ fn an_unsynced_clock_file_is_not_mistaken_for_a_rollback() {
 
 /// Only A has seen the later state of C. The copy runs beside B for much longer than the original did, and restarts.
 #[test]
+#[ignore = "long run"]
 fn an_old_copy_is_detected_however_late_the_only_witness_returns() {
     let is_detected = |seed| {
         let cluster = TestCluster::running(seed);

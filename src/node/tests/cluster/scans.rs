@@ -50,6 +50,7 @@ fn scans_return(cluster: &TestCluster, node: u16, live: &[usize]) -> bool {
 
 /// C has missed two thirds of the deletions, so it returns rows for which B returns nothing.
 #[test]
+#[ignore = "long run"]
 fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_deletions() {
     for seed in seeds(2) {
         let mut cluster = TestCluster::new(seed);

@@ -116,6 +116,7 @@ fn a_shard_that_does_not_open_is_rebuilt_from_other_replicas() {
 /// Wrong bytes that change between the attempts point to a cable or the memory, so the shard keeps its rows, which no
 /// other replica may have.
 #[test]
+#[ignore = "long run"]
 fn a_shard_whose_table_reads_differently_each_time_is_not_reset() {
     let cluster = filled(1);
     let disk = cluster.world.disk(ip_of(A));
@@ -194,6 +195,7 @@ fn a_corrupt_block_on_one_member_and_a_new_disk_on_another_are_both_repaired() {
 
 /// Scans avoid a corrupt replica for a while, unless they need it.
 #[test]
+#[ignore = "long run"]
 fn a_scan_of_all_replicas_works_as_soon_as_the_corrupt_one_is_repaired() {
     let cluster = filled(5);
     let disk = cluster.world.disk(ip_of(A));

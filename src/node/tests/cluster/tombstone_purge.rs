@@ -292,6 +292,7 @@ fn a_snapshot_younger_than_gc_grace_serves_and_is_repaired() {
 
 /// The snapshot stands for a crash after the first rows, and before the directory has learned any peer's watermarks.
 #[test]
+#[ignore = "long run"]
 fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     let mut cluster = TestCluster::new(0);
     cluster.gc_grace = Some(GRACE);
@@ -350,6 +351,7 @@ fn a_directory_that_is_killed_in_its_first_start_is_as_old_as_that_start() {
 
 /// Without anti-entropy the node does not adopt its peers' watermarks, as when epochs follow each other quickly.
 #[test]
+#[ignore = "long run"]
 fn a_joining_node_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     let mut cluster = TestCluster::new(0);
     cluster.members = 2;

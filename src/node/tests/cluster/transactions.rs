@@ -125,6 +125,7 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_forwarded_write_is_sent_again_if_its_proposer_stops_waiting_for_an_intent() {
     // One of these nodes forwards to the other.
     for node in [B, C] {

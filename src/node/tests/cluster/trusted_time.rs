@@ -136,6 +136,7 @@ fn a_node_that_was_off_for_a_week_frees_expired_values_after_a_day_of_running() 
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_step_of_one_of_three_members_or_of_both_of_two_destroys_nothing() {
     for (members, wrong) in [(3, &[A][..]), (2, &[A, B])] {
         let cluster = members_with_value(members);

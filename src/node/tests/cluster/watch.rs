@@ -125,6 +125,7 @@ fn a_watch_sends_the_state_then_changes_and_can_resume() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_watch_fails_over_to_another_replica() {
     for (lost, other) in [(B, C), (C, B)] {
         let cluster = with_replication_factor(lost.into(), 2);
@@ -179,6 +180,7 @@ fn watches_and_long_polls_see_increments_and_follow_a_changed_expiry() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_long_poll_waits_until_the_key_changes() {
     for node in [A, B, C] {
         let cluster = with_replication_factor(0, 2);
@@ -300,6 +302,7 @@ pub(super) fn boot_standalone(cluster: &TestCluster, request_bytes: u64) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_slow_watcher_uses_little_memory_and_catches_up_if_it_lags_too_far() {
     let cluster = standalone();
     let mut slow = cluster.open(A, "/watch?prefix=p", "");

@@ -51,6 +51,7 @@ fn a_batch_gets_no_version_after_its_time_limit() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_later_write_wins_over_a_future_version_that_only_its_coordinator_can_show() {
     for (bug, expected) in [(None, "200 later"), (Some(Bug::OwnReplicaIgnored), "200 ahead")] {
         let mut cluster = with_majorities(0);

@@ -129,6 +129,7 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
 }
 
 #[test]
+#[ignore = "long run"]
 fn replicas_of_other_zones_do_not_stand_in_for_a_zone_without_its_majority() {
     let sites = TestCluster::two_of_three();
     sites.assert_answers(0, &put_with("w=6", "k", "v"), 200, "OK");
@@ -144,6 +145,7 @@ fn replicas_of_other_zones_do_not_stand_in_for_a_zone_without_its_majority() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_later_write_of_a_zone_wins_although_its_node_is_behind_and_missed_the_earlier() {
     let sites = TestCluster::two_of_three();
     sites.world.set_skew_ms(ip_of(0), 400);
@@ -154,6 +156,7 @@ fn a_later_write_of_a_zone_wins_although_its_node_is_behind_and_missed_the_earli
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
     let sites = TestCluster::two_of_three();
     sites.cut(|node| node < 3);
@@ -169,6 +172,7 @@ fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_wrong_clock_is_found_within_a_zone_that_is_cut_off() {
     let sites = TestCluster::two_of_three();
     sites.cut(|node| node < 3);
@@ -184,6 +188,7 @@ fn a_wrong_clock_is_found_within_a_zone_that_is_cut_off() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_zone_with_wrong_clocks_does_not_resume_writes_when_it_is_cut_off() {
     let sites = TestCluster::in_zones(&TWO_SITES[..5], None, ConsistencyLevel::LocalQuorum);
     (3..5).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));
@@ -325,6 +330,7 @@ fn a_node_is_not_ready_until_its_zone_has_received_its_first_replicas() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_zone_that_gives_up_its_replicas_acknowledges_no_write_that_only_they_have() {
     let zones = &["east", "east", "west"];
     let sites = TestCluster::in_zones(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);

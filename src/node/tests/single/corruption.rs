@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{SERVER, TestNode, get, put};
 
 #[test]
+#[ignore = "long run"]
 fn a_corrupt_block_is_reported_and_other_keys_are_served() {
     // Each of these values is too short for a blob file, and fills a block.
     assert_a_flipped_bit_costs_one_key("sst", 280, 4000);

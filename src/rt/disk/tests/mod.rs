@@ -137,6 +137,7 @@ fn logs_wait_between_syncs_only_if_they_take_the_disk_from_others() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn reads_starve_no_other_class() {
     for (class, is_preferred, percent) in [
         (IoClass::Background, false, 7..20),

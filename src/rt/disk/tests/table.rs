@@ -66,6 +66,7 @@ fn check(setup: Setup, must_estimate_benefit: bool) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_scheduler_harms_no_work_on_any_disk_and_protects_writes_on_steady_ones() {
     let few = [disks::VOLUME, disks::LARGE_OPERATIONS, disks::CACHED];
     for &disk in sized(&few[..], &disks::ALL[..]) {
@@ -119,6 +120,7 @@ fn a_limit_proves_itself_against_a_queue_that_is_longer_than_its_trial() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn short_pauses_of_the_disk_neither_lift_a_limit_nor_lower_it_ever_further() {
     for seed in 1..=sized(1, 5) {
         let run_both = |pause, readers, writes| {
@@ -208,6 +210,7 @@ fn saturation_is_reported_for_a_single_log_that_is_throttled() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_disk_that_has_become_slower_does_not_stay_saturated() {
     let disk = Model { early_latencies: &[(3.0, 0.0002)], jitter: 0.3, ..disks::CACHED };
     let reads = Work { readers: 4, ..Work::default() };

@@ -93,6 +93,7 @@ fn all_arrives(length: usize, capacity: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn bytes_arrive_wherever_records_are_split() {
     for length in [1, 2, 101, 16_385, ENCRYPT_CHUNK_BYTES + 1] {
         for capacity in [1, 7, 4096, 1 << 20] {

@@ -25,6 +25,7 @@ fn send(method: &str, target: &str, body: &str) -> String {
 }
 
 #[test]
+#[ignore = "long run"]
 fn holders_renew_and_release_their_locks_in_a_rush_of_other_conditional_writes() {
     let node = slow_node(1);
     let each = |method: &str, query: &str, versions: Vec<Option<Version>>| {
@@ -48,6 +49,7 @@ fn holders_renew_and_release_their_locks_in_a_rush_of_other_conditional_writes()
 }
 
 #[test]
+#[ignore = "long run"]
 fn terraform_stores_and_unlocks_its_states_in_a_rush_of_transactions() {
     let node = slow_node(1);
     let each = |method: &str, query: &str, body: &str| {

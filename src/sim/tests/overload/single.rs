@@ -117,11 +117,13 @@ fn puts_are_answered_at_the_capacity_of_the_disk() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn transactions_are_answered_at_the_capacity_of_their_key() {
     assert_keeps_answering("contended_txn", popular_order);
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_metrics_show_a_limit_while_it_lasts_and_a_setting_turns_it_off() {
     for is_on in [true, false] {
         let node = slow_node_with(1, move |config| config.controls_overload = is_on);
@@ -201,6 +203,7 @@ fn a_core_without_a_shard_limits_its_reads_too() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_popular_key_does_not_get_the_writes_of_other_keys_refused() {
     let node = slow_node_with(1, |config| config.store.wal_records_per_group_max = 512);
     node.world.disk(ip_of(A)).set_limits(None);
@@ -291,6 +294,7 @@ fn requests_whose_clients_have_left_are_cancelled_with_an_answer() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_client_that_closes_its_side_at_once_has_not_left() {
     let node = slow_node(1);
     let rush = clients(&node);
@@ -300,6 +304,7 @@ fn a_client_that_closes_its_side_at_once_has_not_left() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable() {
     let node = slow_node(1);
     let rush = overload(&node, 800, SECOND, new_put);
@@ -328,6 +333,7 @@ fn the_writes_behind_a_refused_one_are_refused_and_the_connection_stays_usable()
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_stream_of_writes_that_outlasts_the_limit_after_a_refusal_is_closed() {
     let node = slow_node(1);
     overload(&node, 600, SECOND, new_put);

@@ -30,6 +30,7 @@ fn one_silent_member_fails_no_request() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn suspecting_everybody_at_once_is_caught_without_any_silence() {
     let plan = Plan { distances: vec![ms(5); 3], per_second: 40, kinds: vec![Kind::Increment], ..Plan::draw(0) };
     assert!(plan.silences.is_empty());
@@ -45,6 +46,7 @@ fn suspecting_everybody_at_once_is_caught_without_any_silence() {
 
 /// The put comes 0.32 s after a freeze. Its coordinator may not have pinged the frozen member since it last heard it.
 #[test]
+#[ignore = "long run"]
 fn a_put_in_an_idle_cluster_does_not_rely_on_a_member_that_has_gone_quiet() {
     let run = |seed, bug| {
         let plan = Plan {

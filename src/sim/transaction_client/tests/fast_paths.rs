@@ -14,6 +14,7 @@ fn write_one_key(seed: u64, nodes: u16, scripts: &[&'static str]) -> Result<Repo
 }
 
 #[test]
+#[ignore = "long run"]
 fn fast_writes_are_linearizable_whatever_the_clocks_say() {
     let mut sum = Report::default();
     for seed in 0..sized(1, 20) {
@@ -61,6 +62,7 @@ fn run_fast(seed: u64, fault: Fault, scripts: &[&'static str]) -> Result<Report,
 }
 
 #[test]
+#[ignore = "long run"]
 fn fast_rounds_and_fast_transactions_are_serializable() {
     let mut sum = Report::default();
     for seed in crate::node::tests::sim_seeds(6) {

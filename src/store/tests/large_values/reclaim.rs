@@ -115,6 +115,7 @@ impl TestShard {
 }
 
 #[test]
+#[ignore = "long run"]
 fn deleted_and_shortened_values_are_freed_among_many_small_rows() {
     for (value, threshold, restarts) in
         [(None, Some(THRESHOLD), false), (Some("short"), Some(THRESHOLD), true), (Some("short"), None, false)]

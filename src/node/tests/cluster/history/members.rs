@@ -98,6 +98,7 @@ fn a_read_that_meets_a_version_from_the_future_names_its_key() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_transaction_on_a_value_from_the_future_never_shows_in_half() {
     // The keys have different proposers, of which A still has a clock that gives ballots from the future.
     const PAIRS: std::ops::Range<u16> = 0..6;

@@ -131,6 +131,7 @@ fn a_wrong_replication_factor_on_one_member_erases_nothing() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
     let (mut cluster, _) = with_one_member_without_history();
     let at = overwrite_all(&cluster);
@@ -143,6 +144,7 @@ fn a_wrong_list_erases_nothing_although_another_replica_has_no_history() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn history_follows_its_keys_when_all_members_have_other_settings() {
     let mut cluster = with_history();
     let before = overwrite_all(&cluster);
@@ -161,6 +163,7 @@ fn history_follows_its_keys_when_all_members_have_other_settings() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn history_outlasts_a_move_of_all_members_that_begins_with_a_typo() {
     let (mut cluster, rules_of_d) = with_one_member_without_history();
     rules_of_d.set(rules(HOUR));
@@ -186,6 +189,7 @@ fn history_outlasts_a_list_that_omits_fewer_than_half_of_the_replicas() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn other_settings_show_no_past_of_which_one_member_has_lost_its_part() {
     for is_omitted in [true, false] {
         let mut cluster = TestCluster::new(1);

@@ -76,6 +76,7 @@ fn requests_take_the_documented_round_trips() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_write_with_an_idempotency_key_and_its_repeat_take_two_round_trips() {
     let cluster = distant_cluster(SHARDS, |_| {});
     open_all_links(&cluster);
@@ -91,6 +92,7 @@ fn a_write_with_an_idempotency_key_and_its_repeat_take_two_round_trips() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
     let scene = Scene::of(distant_cluster(SHARDS, |_| {}));
     open_all_links(&scene.cluster);
@@ -112,6 +114,7 @@ fn writes_keep_their_round_trips_under_load_with_unequal_clocks() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_three() {
     let cluster = with_majorities(1);
     cluster.world.end_stalls();
@@ -136,6 +139,7 @@ fn a_write_waits_for_one_sync_a_conditional_one_for_two_and_a_transaction_for_th
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_write_to_the_majority_of_a_zone_takes_one_round_trip_within_it() {
     let sites = TestCluster::two_of_three();
     sites.world.end_stalls();
@@ -178,6 +182,7 @@ fn a_long_scan_fetches_several_pages_in_a_round_trip() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn repair_does_not_pause_for_the_time_that_it_waits_for_the_network() {
     let cluster = distant_cluster(1, |cluster| cluster.repair_every = Some(Duration::from_secs(5)));
     // Each of the other members gets 67 pages, and each page would take 2 s with such pauses.

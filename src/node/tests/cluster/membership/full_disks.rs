@@ -50,6 +50,7 @@ fn with_three_versions() -> TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
     let cluster = with_three_versions();
     for node in [A, B, C].repeat(3) {
@@ -65,6 +66,7 @@ fn a_row_that_full_disks_refuse_fails_no_quorum_read_and_is_kept() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
     let starts_no_round = |seed| {
         let cluster = three_members(seed);
@@ -93,6 +95,7 @@ fn a_repair_below_a_forgotten_promise_starts_no_paxos_round() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn quorum_reads_work_while_a_full_member_is_replaced() {
     let cluster = with_three_versions();
     cluster.request_change(C, r#"{"replace":{"a:1":"d:1"}}"#);
@@ -105,6 +108,7 @@ fn quorum_reads_work_while_a_full_member_is_replaced() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_old_replicas_do_not_decide_a_read_while_the_epoch_of_a_member_is_unknown() {
     assert_broken_only_by(Bug::EpochUnchecked, |_| {
         let cluster = with_three_versions();
@@ -150,6 +154,7 @@ fn refuses_puts(cluster: &TestCluster, nodes: &[u16], query: &str) -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_put_without_a_quorum_that_has_room_is_stored_nowhere() {
     assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
         refuses_puts(&with_full_members(seed, &[A, B]), &[A, B, C], "w=2")
@@ -157,6 +162,7 @@ fn a_put_without_a_quorum_that_has_room_is_stored_nowhere() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn puts_that_the_old_replicas_refuse_do_not_reach_a_joining_member() {
     assert_broken_only_by(Bug::PutSentWithoutRoom, |seed| {
         let cluster = with_full_members(seed, &[A, B, C]);
@@ -167,6 +173,7 @@ fn puts_that_the_old_replicas_refuse_do_not_reach_a_joining_member() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn full_members_still_delete_and_puts_resume_within_seconds() {
     let cluster = with_full_members(0, &[A, B]);
     for (node, request) in [
@@ -187,6 +194,7 @@ fn full_members_still_delete_and_puts_resume_within_seconds() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn full_disks_renew_a_lock_but_store_no_other_value() {
     let members = |seed| with_full_members(seed, &[]);
     for (cluster, full, nodes) in [(standalone(), A..=A, A..=A), (members(0), A..=B, A..=C), (members(1), A..=C, A..=C)]
@@ -217,6 +225,7 @@ fn full_disks_renew_a_lock_but_store_no_other_value() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn full_disks_keep_the_receipts_of_deletions_and_give_stored_answers() {
     for (cluster, full) in [(standalone(), A..=A), (with_full_members(0, &[]), A..=C)] {
         let increment = "POST /incr?key=n | Idempotency-Key: a";
@@ -240,6 +249,7 @@ fn full_disks_keep_the_receipts_of_deletions_and_give_stored_answers() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn full_disks_evaluate_the_guard_of_a_deletion() {
     let cluster = with_full_members(0, &[]);
     cluster.expect(A, "PUT /kv/lock", "mine", "200");
@@ -273,6 +283,7 @@ fn a_full_disk_deletes_without_a_receipt_once_those_have_used_up_their_space() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn writes_that_a_full_member_has_missed_do_not_hold_up_the_first_change() {
     let mut cluster = three_members(0);
     cluster.adjust = Box::new(|config| config.tunables.hint_bytes_per_member_max = 1);

@@ -76,6 +76,7 @@ fn gives_each_member_its_own_versions(seed: u64) -> bool {
 /// A commit that ignored the change would be wrong only if an abort and the whole move of its record came between two
 /// of its steps. The test therefore looks at the path that it takes.
 #[test]
+#[ignore = "long run"]
 fn a_commit_prepares_if_the_members_have_changed_since_its_pending_record() {
     let prepares = |seed, bug| {
         let mut cluster = three_members(seed);

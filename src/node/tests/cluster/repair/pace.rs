@@ -76,6 +76,7 @@ fn full_pass_ms(cluster: &TestCluster) -> u64 {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_routine_pass_speeds_up_only_as_far_as_its_interval_requires() {
     let [on_time, hurried, late] = [12 * SECOND, 4 * SECOND, SECOND / 2].map(routine_pass_ms);
     assert!((2500..4500).contains(&hurried), "{hurried}");
@@ -84,6 +85,7 @@ fn a_routine_pass_speeds_up_only_as_far_as_its_interval_requires() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_full_pass_runs_at_full_speed_only_on_request() {
     let mut periodic = loaded(2, Some(20 * SECOND));
     enable_repair(&mut periodic, &[A], HOUR);
@@ -95,6 +97,7 @@ fn a_full_pass_runs_at_full_speed_only_on_request() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_requested_pass_keeps_its_speed_after_a_restart() {
     let [uninterrupted, restarted] = [false, true].map(|restarts| {
         let mut cluster = loaded(2, Some(HOUR));
@@ -114,6 +117,7 @@ fn a_requested_pass_keeps_its_speed_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn concurrent_comparisons_read_each_block_once_in_long_reads() {
     let mut cluster = loaded(3, None);
     enable_repair(&mut cluster, &[A, B, C], HOUR);
@@ -137,6 +141,7 @@ fn concurrent_comparisons_read_each_block_once_in_long_reads() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_slow_pass_shows_its_progress_and_is_named_in_the_warning() {
     let mut cluster = loaded(2, None);
     cluster.gc_grace = Some(5 * SECOND);

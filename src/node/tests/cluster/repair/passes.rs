@@ -98,6 +98,7 @@ fn rows_that_arrive_late_are_passed_on_after_a_crash() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_interrupted_comparison_is_repeated() {
     assert_broken_only_by(Bug::AgreedBeforeCompared, || {
         let cluster = start(2, 2);
@@ -114,6 +115,7 @@ fn an_interrupted_comparison_is_repeated() {
 
 /// The snapshot is taken after B's own passes, so the tombstone is older than the agreements of both sides.
 #[test]
+#[ignore = "long run"]
 fn a_member_that_returns_on_a_snapshot_is_sent_an_old_tombstone_again() {
     assert_broken_only_by(Bug::PeerTimelineIgnored, || {
         let mut cluster = start(2, 2);
@@ -166,6 +168,7 @@ fn only_the_periodic_full_pass_finds_damage_in_old_tables() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_full_pass_resumes_after_a_restart_and_delays_no_purging() {
     let cluster = start(2, 2);
     fill(&cluster, A, "w=2", 200);

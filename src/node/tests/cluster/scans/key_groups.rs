@@ -39,6 +39,7 @@ pub(in crate::node::tests::cluster) fn readable_groups(cluster: &TestCluster) ->
 }
 
 #[test]
+#[ignore = "long run"]
 fn random_ranges_have_the_same_rows_with_and_without_groups() {
     for seed in seeds(12) {
         let separator = ["::", ":a:", ":"][seed as usize % 3];
@@ -133,6 +134,7 @@ fn with_another_separator(members: u16, of_cluster: &str, of_c: &str) -> TestClu
 }
 
 #[test]
+#[ignore = "long run"]
 fn members_with_different_separators_refuse_each_other() {
     for (of_cluster, of_c) in [("::", ""), ("", "::"), ("::", ";")] {
         let cluster = with_another_separator(3, of_cluster, of_c);

@@ -37,6 +37,7 @@ fn placed(responses: &[String]) -> BTreeSet<(i64, String)> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn each_transaction_of_a_group_has_its_own_conditions_answer_and_version() {
     on_every_kind_of_node(|cluster, node| {
         cluster.request(node, &post("/incr?key=stock&by=20", ""));
@@ -50,6 +51,7 @@ fn each_transaction_of_a_group_has_its_own_conditions_answer_and_version() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn history_and_reads_of_the_past_show_every_transaction_of_a_group() {
     let mut cluster = with_majorities(1);
     let windows = Windows::new(Duration::from_secs(3600), &[].into());

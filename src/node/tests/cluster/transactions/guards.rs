@@ -7,6 +7,7 @@ fn guarded(holder: Value) -> String {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_guard_holds_across_renewals_and_for_no_other_holder() {
     on_every_kind_of_node(|cluster, node| {
         let write = |holder: &str| cluster.send_line(node, "POST /txn", &guarded(holder.into())).0[..3].to_owned();

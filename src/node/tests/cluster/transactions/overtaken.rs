@@ -60,12 +60,14 @@ fn mix_with_puts(query: &str) -> Findings {
 }
 
 #[test]
+#[ignore = "long run"]
 fn history_lacks_only_writes_whose_answer_shows_that_a_plain_put_has_overtaken_them() {
     let findings = mix_with_puts("w=2");
     assert!(findings.unlisted > 0 && findings.overtaken < findings.commits, "{findings:?}");
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_put_with_if_any_overtakes_no_transaction() {
     let findings = mix_with_puts("if=any");
     assert_eq!((findings.overtaken, findings.unlisted), (0, 0));

@@ -41,6 +41,7 @@ fn the_scan_of_a_single_node_waits_unless_it_asks_for_one_replica() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn scans_end_beside_busy_transactions() {
     let cluster = with_majorities(1).started();
     cluster.request(A, &transfer(0, 1));

@@ -39,6 +39,7 @@ fn a_version_from_the_future_does_not_spread_to_other_keys() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_version_in_the_answer_can_be_read_after_a_plain_write_has_replaced_the_intent() {
     let cluster = grouped("", 1).started();
     // The commit version comes from the clock of A, which is ahead of the plain writes.

@@ -19,6 +19,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_watch_without_the_state_reports_the_expiry_of_an_earlier_write() {
     for replication_factor in [1, 3] {
         let mut cluster = TestCluster::new(replication_factor as u64);

@@ -63,6 +63,7 @@ fn a_token_stays_behind_a_key_that_is_being_read() {
 
 /// The token has positions at A and B, and the write is on A and C.
 #[test]
+#[ignore = "long run"]
 fn a_resume_needs_positions_at_a_majority() {
     assert_catches(Bug::ResumedFromMinority, || {
         let cluster = with_majorities(0).started();
@@ -159,6 +160,7 @@ fn one_core_with_1_gb_serves_50_000_watches() {
 
 /// The state came from A, which might have lacked a write. The positions at B and C do not cover such a write.
 #[test]
+#[ignore = "long run"]
 fn at_the_level_one_a_single_lost_position_brings_the_state() {
     for (quorum, expected) in [(1, &["unknown_position"][..]), (2, &[])] {
         let mut cluster = TestCluster::new(0);

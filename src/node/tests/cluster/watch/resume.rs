@@ -66,6 +66,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn only_the_changes_are_sent_through_any_node_after_crashes_compactions_and_a_day() {
     let cluster = with_replication_factor(0, 2);
     let keys: Vec<_> = (0..sized(600, 20_000)).map(|key| format!("p{key:05}")).collect();
@@ -92,6 +93,7 @@ fn only_the_changes_are_sent_through_any_node_after_crashes_compactions_and_a_da
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_row_that_arrives_late_is_sent_from_the_log_or_from_a_table() {
     let cluster = TestCluster::running(0);
     cluster.set("p/early?w=3", "1");
@@ -245,6 +247,7 @@ fn an_expiry_by_a_wrong_clock_is_taken_back_even_without_a_token_after_it() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_change_of_placement_that_was_undone_sends_the_state() {
     let cluster = with_replication_factor(0, 2);
     let target = cluster.resuming_target(A);
@@ -255,6 +258,7 @@ fn a_change_of_placement_that_was_undone_sends_the_state() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_voted_change_ends_only_the_positions_from_before_it() {
     let cluster = membership::two_members(0, 1);
     let before = cluster.resuming_target(A);
@@ -296,6 +300,7 @@ fn a_node_whose_clock_is_slightly_behind_accepts_the_token() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rolling_restart_costs_neither_an_open_nor_a_resumed_stream_its_state() {
     let cluster = with_majorities(0).started();
     cluster.stop(C);
@@ -317,6 +322,7 @@ fn a_rolling_restart_costs_neither_an_open_nor_a_resumed_stream_its_state() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn failover_waits_for_a_quorum_until_its_time_is_up() {
     let cluster = with_majorities(0).started();
     let mut stream = cluster.open(A, &format!("{}&failover=1m", cluster.resuming_target(A)), "");

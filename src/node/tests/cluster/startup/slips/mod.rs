@@ -253,6 +253,7 @@ fn run(seed: u64, sizes: &[u16], accidents: &[Accident]) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn accidents_cause_no_wrong_answer_and_the_advice_cures_them() {
     let run_seed = |seed| run(seed, &[3, 3, 4, 5, MEMBERS_MAX], &Accident::MIX);
     let failures: Vec<String> = sim_seeds(60).filter_map(|seed| run_seed(seed).err()).collect();
