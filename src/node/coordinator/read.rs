@@ -556,7 +556,7 @@ fn confine_to_zone(targets: &mut [Target], quorum: Quorum, after: Version, is_bo
     }
 }
 
-/// Has a replica that seems to be up asked only if the others are too few.
+/// Moves a replica that seems to be up to the end of the order, so that the value is asked of another.
 #[inline]
 fn ask_last(targets: &mut [Target], suspect: Option<NodeId>) {
     let target = suspect.and_then(|node| targets.iter_mut().find(|target| target.node == node));
