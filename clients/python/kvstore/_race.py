@@ -25,7 +25,6 @@ class Race:
         self.exchanges: list[Exchange] = []
         self.asked: list[Node] = []
         self._last_failure: Error | None = None
-        self._has_connected = False
 
     def __enter__(self) -> Self:
         return self
@@ -34,8 +33,7 @@ class Race:
         for exchange in self.exchanges:
             # A cancellation, KeyboardInterrupt and the timeouts of web frameworks give up a request too.
             exchange.give_up(is_interrupted=kind is not None and not issubclass(kind, Error))
-        if self._has_connected:
-            self._nodes.limit_idle_connections()
+        self._nodes.limit_idle_connections()
 
     def failure(self) -> Error:
         return self._last_failure or Unavailable("no node has answered")
@@ -46,7 +44,6 @@ class Race:
         self.asked.append(node)
         exchange = Exchange(node, self._request, self._timeout, self._hooks, self._runtime)
         self.exchanges.append(exchange)
-        self._has_connected = self._has_connected or exchange.is_first
         return exchange
 
     async def wait(self) -> Exchange | None:

@@ -271,6 +271,18 @@ class PythonClient(unittest.TestCase):
             kv.delete("a")
             self.assertEqual(idle.calls, ["/delete"])
 
+    def test_a_reused_connection_counts_towards_the_bound_when_it_is_idle_again(self):
+        with stub() as server, mock.patch("kvstore._nodes.IDLE_CONNECTIONS_MAX", 1):
+            kv = Client([server.name], timeout=600)
+            kv.delete("a")
+            on_reused_connection = threading.Thread(target=kv.delete, args=["held"])
+            on_reused_connection.start()
+            server.held.get()
+            kv.delete("b")
+            server.release.set()
+            on_reused_connection.join()
+            self.assertIn(server.ended.get(timeout=40), server.clients)
+
     def test_a_large_read_that_a_node_does_not_take_in_is_hedged(self):
         with socket.create_server(("127.0.0.1", 0)) as frozen, stub() as server, mock.patch("random.shuffle"):
             kv = Client([f"127.0.0.1:{frozen.getsockname()[1]}", server.name], timeout=600)
