@@ -17,9 +17,7 @@ pub(crate) struct Entries {
 
 impl Entries {
     pub(crate) fn with_capacity(items: usize) -> Entries {
-        let mut rows = Rows::default();
-        rows.reserve(items, 0);
-        Entries { rows, is_some: Vec::with_capacity(items) }
+        Entries { rows: Rows::with_capacity(items, 0), is_some: Vec::with_capacity(items) }
     }
 
     #[inline]

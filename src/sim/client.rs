@@ -8,7 +8,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::connection::Connection;
+use super::connection::{Connection, json_request};
 use super::excuses::Excuse;
 use super::plan::{OpMix, Plan};
 use super::recorder::Recorder;
@@ -22,6 +22,7 @@ use crate::checker::encoding::Encoding;
 use crate::checker::history::{Outcome, ReadKind, Record, RecordedOp};
 use crate::checker::local_quorum;
 use crate::checker::response::Reply;
+use crate::http::Method;
 use crate::rt::Rt;
 
 /// Returns the host number of a client, which is far above those of the nodes.
@@ -156,7 +157,7 @@ impl Client {
 
     /// Adds a node's metrics to the steps, where they help to explain a violation.
     pub(super) async fn record_metrics(&mut self, node: u16) {
-        let request = b"GET /metrics HTTP/1.1\r\nHost: node\r\n\r\n".to_vec();
+        let request = json_request(Method::Get, "/metrics", None);
         for (reply, complete) in self.connection.send(node, &[request], self.plan.timeout).await {
             self.recorder.step(complete, &format!("the metrics of node {node}: {}", reply.show()));
         }

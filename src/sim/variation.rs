@@ -210,6 +210,10 @@ impl Variation {
         self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
+    pub(super) fn has_tiny_pages(&self) -> bool {
+        self.shrunk.contains(&Limit::PageEntries)
+    }
+
     /// With tables of a few rows, compactions sync so often that each write may wait tenths of a second. An early
     /// throttle delays it by up to one tenth.
     pub(super) fn has_slow_replicas(&self, plan: &Plan) -> bool {

@@ -123,6 +123,8 @@ struct Node {
     has_pending_flip: bool,
     /// True if the node is started with `-join`.
     is_joining: bool,
+    /// True if the node has announced the protocol of the previous release since its last start.
+    runs_previous_release: bool,
     secrets: Latest<Secrets>,
     /// `None` in a seed without history.
     rules: Option<Latest<PrefixRules>>,
@@ -161,6 +163,7 @@ impl SimCluster {
             disks_lost: 0,
             restored_uuid: None,
             has_pending_flip: false,
+            runs_previous_release: false,
         };
         let mut cluster = SimCluster {
             world: World::new(plan.seed),
@@ -191,13 +194,19 @@ impl SimCluster {
 
     /// Lets one node announce the protocol of the previous release at every other start, if the plan says so. Its peers
     /// then send it only what that release knows.
-    fn announce_release(&self, node: u16) {
+    fn announce_release(&mut self, node: u16) {
         if self.plan.mixes_releases() && node == 2 {
             let is_previous = self.node(node).starts.is_multiple_of(2) && !self.recorder.may_have_receipts.get();
             let version = if is_previous { PROTOCOL_VERSION_MIN } else { PROTOCOL_VERSION };
             let [from, to] = [PROTOCOL_VERSION, version].map(|version| format!("{SPEAKS}: {version}\r\n").into_bytes());
             self.world.set_rewrite(node, Rewrite { from, to });
+            self.node_mut(node).runs_previous_release = is_previous;
         }
+    }
+
+    /// True if a cluster may refuse to add this node, because its release cannot handle receipts.
+    pub(super) fn needs_upgrade(&self, node: u16) -> bool {
+        self.node(node).runs_previous_release && self.recorder.may_have_receipts.get()
     }
 
     /// Kills a node, which comes back with an empty disk.

@@ -357,6 +357,7 @@ fn transactions_that_were_admitted_without_a_limit_are_answered() {
 /// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
 fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1 && sum.excused_late_purge <= 1, "{sum:?}");
+    assert!(sum.excused_compaction_backlog <= 1, "{sum:?}");
     assert!(sum.excused_late_deletion <= sum.listings / 10, "{sum:?}");
     assert!(sum.excused_preempted_attempt <= sum.past_answered / 100, "{sum:?}");
     assert!(sum.excused_skipped_write <= 2 + sum.past_answered / 10_000, "{sum:?}");
