@@ -105,6 +105,12 @@ def origins(page: str) -> list[str]:
     return list(dict.fromkeys(f"{match[0]}." for match in found if match))
 
 
+def with_version(page: str, server: str) -> str:
+    """Returns the name of another store, and the version with which the page says that it was measured."""
+    match = re.search(rf"with kvstore [^,]*, ({server} [\d.]*\d)", " ".join(page.split()))
+    return match[1] if match else server
+
+
 def listed(words: list[str]) -> str:
     return f"{', '.join(words[:-1])} and {words[-1]}" if len(words) > 1 else words[0]
 
@@ -127,7 +133,8 @@ def beside_kvrocks(page: str) -> str:
         f"{mix}, {local_size(page)} of memory, local disk": local.read(page),
         f"{mix}, {cloud_size('ycsb')} of memory, {volume}": cloud.read(page),
     }
-    columns = {name: [rounded(it.get(name)) for it in lines.values()] for name in ("kvstore", "Kvrocks")}
+    titles = {"kvstore": "kvstore", "Kvrocks": with_version(page, "Kvrocks")}
+    columns = {title: [rounded(it.get(name)) for it in lines.values()] for name, title in titles.items()}
     title = f"Requests per second on one core, with values of {deep.VALUE_BYTES:,} bytes"
     return markdown_table(title, list(lines), columns)
 
@@ -156,16 +163,18 @@ def reads_and_writes(page: str, reads: Line, writes: Line, server: str) -> tuple
 def default_cluster(page: str) -> str:
     reads, writes = reads_and_writes(page, CLUSTER_READS, CLUSTER_WRITES, "kvstore")
     etcd_reads, etcd_writes = reads_and_writes(page, CLUSTER_READS, CLUSTER_WRITES, beside_etcd.ETCD)
+    etcd = with_version(page, beside_etcd.ETCD)
     return (
         f"**Three members that share one CPU serve {reads} linearizable reads or {writes} durable writes a second**,"
-        f" with values of 100 bytes. On the same CPU, etcd serves {etcd_reads} or {etcd_writes}."
+        f" with values of 100 bytes. On the same CPU, {etcd} serves {etcd_reads} or {etcd_writes}."
     )
 
 
 def one_node(page: str) -> str:
     reads, writes = reads_and_writes(page, READS, WRITES, "kvstore")
     valkey_reads, valkey_writes = reads_and_writes(page, READS, WRITES, "Valkey")
-    return f"A single node serves {reads} or {writes}, and Valkey {valkey_reads} or {valkey_writes}."
+    valkey = with_version(page, "Valkey")
+    return f"A single node serves {reads} or {writes}, and {valkey} serves {valkey_reads} or {valkey_writes}."
 
 
 def claim(page: str) -> str:

@@ -231,7 +231,7 @@ pub(super) const PAGES: &[Page] = &[
     ]),
     page("docs/sizing.md", 3, &[
         Recipe {
-            edits: &[("-keys 200000", "-keys 100"), ("-c 64 -warmup 5s -z 60s", "-c 3 -n 20")],
+            edits: &[("-keys 200000", "-keys 100"), ("-c 64 -warmup 5s -z 30s", "-c 3 -n 20")],
             ..recipe("catalogue() {", Procedure).prints(&["sstable_bytes", "Nodes (3 of 3)", "Limit:"])
         },
     ]),
