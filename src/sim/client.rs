@@ -125,6 +125,12 @@ impl Client {
         self.rt.sleep(pause).await;
     }
 
+    /// Sleeps for longer than a node keeps an idle connection.
+    pub(super) async fn sleep_disconnected(&mut self, pause: Duration) {
+        self.connection.close();
+        self.sleep(pause).await;
+    }
+
     fn draw(&mut self) -> ClientRequest {
         let plan = &self.plan;
         let recorder = &self.recorder;

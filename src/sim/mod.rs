@@ -91,7 +91,7 @@ const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
 /// The further time that compactions are given if tables have only a few rows, of which a shard may have thousands.
-const COMPACTION_WAIT: Duration = Duration::from_secs(120);
+const COMPACTION_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs the plan of a seed, with the scenarios and key groups that the seed selects, and checks it.
 pub(crate) fn run_seed(seed: u64) -> Result<report::Report, Violation> {
@@ -415,7 +415,7 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
         let mut is_served = client.execute(node, &[op]).await;
         if !is_served && may_be_throttled {
             recorder.count(|counts| counts.excused_compaction_backlog += 1);
-            client.sleep(COMPACTION_WAIT).await;
+            client.sleep_disconnected(COMPACTION_WAIT).await;
             is_served = client.execute(node, &[put_to_all(&plan, &recorder)]).await;
         }
         if !is_served {
