@@ -113,8 +113,9 @@ fn a_half_done_pull_is_completed() {
 
         let _turn = lock_ports();
         let nodes = members(dir, "3");
+        let joint_epoch = stored["epoch"]["number"].as_u64().expect("a number");
         for node in &nodes {
-            wait_for_metric(node, "epoch", 2);
+            wait_for_metric(node, "epoch", joint_epoch + 1);
         }
         assert!(metric(&nodes[2], "pulled_bytes") > 0);
         stop(nodes);
