@@ -125,7 +125,7 @@ impl Client {
         self.rt.sleep(pause).await;
     }
 
-    /// Sleeps for longer than a node keeps an idle connection.
+    /// Closes the connection and sleeps. A node would close it during a long pause, and the next request would fail.
     pub(super) async fn sleep_disconnected(&mut self, pause: Duration) {
         self.connection.close();
         self.sleep(pause).await;

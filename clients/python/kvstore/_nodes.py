@@ -62,10 +62,7 @@ class Nodes:
             self._preferred = node
 
     def limit_idle_connections(self) -> None:
-        excess = -IDLE_CONNECTIONS_MAX
-        for node in self.all:
-            excess += len(node.idle)
-        for _ in range(excess):
+        for _ in range(sum(len(node.idle) for node in self.all) - IDLE_CONNECTIONS_MAX):
             min(self.all, key=lambda node: (not node.idle, node.answered_at)).close_oldest()
 
     def check_certificates(self) -> None:
