@@ -172,6 +172,10 @@ impl Stream {
         if self.phase != Phase::Changes || self.is_long_poll || is_enough || view.shortfall(can_catch_up).is_none() {
             return false;
         }
+        // A source that has just fallen silent still seems reachable, and waiting for it would delay the changes.
+        if self.can_repair(view, |source| view.is_confirmed(source)) {
+            return false;
+        }
         let are_reachable = view.shortfall(|source| has_position(source) && source.is_reachable(view.core)).is_none();
         let now = view.core.now();
         if are_reachable && now < *self.waits_since.get_or_insert(now) + view.core.replicas().timeout() {
@@ -179,9 +183,7 @@ impl Stream {
             self.retry_at = Some(now + TICK);
             return true;
         }
-        if !self.can_repair(view, |source| view.is_confirmed(source)) {
-            self.phase = Phase::State(self.lack_reason);
-        }
+        self.phase = Phase::State(self.lack_reason);
         false
     }
 

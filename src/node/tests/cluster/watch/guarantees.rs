@@ -102,6 +102,19 @@ fn a_resume_across_a_cut_link_gets_only_the_changes() {
     assert_eq!(cluster.resumed(C, &resumed), ["-deleted", "changed=new"]);
 }
 
+/// The token has positions at A and B, and A is frozen just before the stream resumes at C.
+#[test]
+fn a_resume_does_not_wait_for_a_member_that_has_just_fallen_silent() {
+    let cluster = with_majorities(0).started();
+    cluster.stop(C);
+    let resumed = cluster.resuming_target_of(A, "");
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.set("k?w=3", "new");
+    cluster.world.pause(ip_of(A));
+    assert_eq!(cluster.open(C, &resumed, "").events(Duration::from_secs(1)), ["k=new"]);
+}
+
 #[test]
 fn a_cut_link_delays_no_change_and_leaves_no_state_stale() {
     let cluster = with_majorities(0).started();
