@@ -14,6 +14,7 @@ use super::compaction::job::{JobError, Lane, Work};
 use super::compaction::pace::Pace;
 use super::compaction::scheduler::{self, Priority};
 use super::completions::Completions;
+use super::error::FileError;
 use super::format::compress::Compression;
 use super::format::prefixes::PrefixRule;
 use super::memtable::spare_chunks::SpareChunks;
@@ -110,6 +111,7 @@ pub struct Shared {
     trusted_lead_ms: Cell<i64>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
+    has_other_replicas: Cell<bool>,
     tombstone_age_min: Duration,
     shards_on_disk: u16,
     log: Rc<dyn Fn(&str)>,
@@ -157,6 +159,7 @@ impl Shared {
             clock_is_confirmed: Cell::new(true),
             trusted_lead_ms: Cell::new(i64::MAX),
             purge_limit_ms: Cell::new(u64::MAX),
+            has_other_replicas: Cell::new(false),
             tombstone_age_min: config.tombstone_age_min,
             shards_on_disk: config.shards_on_disk,
             log,
@@ -337,6 +340,17 @@ impl Shared {
 
     pub(crate) fn purge_limit_ms(&self) -> u64 {
         self.purge_limit_ms.get()
+    }
+
+    /// Sets whether other members also store this node's keys, which is initially not assumed.
+    pub(crate) fn set_has_other_replicas(&self, has_others: bool) {
+        self.has_other_replicas.set(has_others);
+    }
+
+    /// True if data that keeps failing with this error may be given up. The bytes behind an I/O error may be intact, so
+    /// the only replica keeps them.
+    pub(super) fn may_give_up(&self, error: &FileError) -> bool {
+        error.io.is_none() || self.has_other_replicas.get()
     }
 
     pub(crate) fn tombstone_age_min(&self) -> Duration {

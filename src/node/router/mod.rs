@@ -232,7 +232,7 @@ impl Router {
         calls + taken
     }
 
-    /// Reads the wall clock, and passes the clock skew, the purge limit and the trusted time to the shards. Called once
+    /// Reads the wall clock, and tells the shards the trusted time and what they must know of the cluster. Called once
     /// per iteration of the event loop.
     pub(crate) fn tick(&mut self, now: Instant) {
         let shards = &mut self.core.shards;
@@ -244,6 +244,7 @@ impl Router {
             shards.skew_ms = peers.clocks.excessive_skew_ms();
             shards.shared.confirm_clock(peers.clocks.is_confirmed());
             shards.shared.limit_purging(cluster.purging.state().limit_ms);
+            shards.shared.set_has_other_replicas(cluster.members.replication_factor() > 1);
             confirms_steps = peers.clocks.confirms_steps();
         }
         self.core.trusted_time.poll(shards, now, confirms_steps);

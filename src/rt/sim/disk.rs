@@ -138,6 +138,12 @@ impl Disk {
         self.with(|drive| drive.rot = Some((part.to_owned(), one_in)));
     }
 
+    /// From now on the device reports an error for each read of this file.
+    #[cfg(test)]
+    pub(crate) fn refuse_reads(&self, path: &Path) {
+        self.with(|drive| drive.unreadable = Some(path.to_owned()));
+    }
+
     /// Ends [`Disk::rot_reads`]. Faults injected for single operations remain.
     pub(crate) fn end_rot(&self) {
         self.with(|drive| drive.rot = None);
@@ -172,6 +178,7 @@ impl Disk {
             drive.faults.clear();
             drive.fail_from = None;
             drive.rot = None;
+            drive.unreadable = None;
             drive.capacity_bytes = None;
             drive.slowness = Duration::ZERO;
         });
@@ -278,6 +285,7 @@ pub(super) struct Drive {
     /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,
     rotten_reads: u64,
+    pub(super) unreadable: Option<PathBuf>,
     pub(super) slowness: Duration,
     pub(super) throttle: Throttle,
 }

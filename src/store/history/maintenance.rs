@@ -127,14 +127,19 @@ async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
     Ok(())
 }
 
-fn unreadable(error: FileError) -> JobError {
-    if is_no_damage(&error) { error.into() } else { JobError::Damaged(in_history_dir(error).to_string()) }
+/// Converts the error of a read. Only [`JobError::Damaged`] counts towards giving up the run.
+fn read_failure(store: &Store, error: FileError) -> JobError {
+    if is_no_damage(&error) || !store.shared.may_give_up(&error) {
+        return error.into();
+    }
+    JobError::Damaged(in_history_dir(error).to_string())
 }
 
 /// Writes the rows of `inputs` that are needed and not dominated to a new run. It takes those of a key by descending
 /// version, so a row is dominated unless it begins before the last one that was not.
 async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
     let filter = TableFilter::up_to(Direction::Forward, None);
+    let unreadable = |error| read_failure(job.store, error);
     let mut cursors = Vec::new();
     for run in inputs {
         cursors

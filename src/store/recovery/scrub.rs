@@ -13,6 +13,9 @@
 //! bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or the memory is
 //! at fault. Nothing is given up then, and the table is scrubbed again later.
 //!
+//! A block that the disk refuses to read is given up after `IO_ERROR_TIMEOUT`, but only if other replicas can send its
+//! rows. The only replica keeps trying, and its compactions wait, because the disk may work again.
+//!
 //! After a scrub, compactions continue normally. The corrupt file is kept under another name until the shard is opened
 //! without a gap, because an operator may want its bytes if no other replica has the rows.
 //!
@@ -152,6 +155,10 @@ impl<'a> Scrub<'a> {
             self.table.mark_healthy();
             return Ok(());
         };
+        if let Some(kept) = damage.iter().find(|bad| !self.store.shared.may_give_up(&bad.error)) {
+            let advice = "no other replica has these rows, so they are kept; mend the disk, or salvage the directory";
+            return Err(JobError::Damaged(format!("{}; {advice}", kept.error)));
+        }
         let delay = if damage.iter().any(|bad| bad.checksum.is_none()) { IO_ERROR_TIMEOUT } else { REREAD_DELAY };
         let now = self.store.rt.now();
         if now.since(self.table.suspect_since(fingerprint(&damage), now)) < delay
@@ -164,12 +171,11 @@ impl<'a> Scrub<'a> {
         self.replace_corrupt_table(&damage, intact).await
     }
 
-    /// Reads the parts with wrong bytes again, and returns true if every read returns the same bytes as before. Parts
-    /// that the disk refuses to read are left out, because they have been tried for `IO_ERROR_TIMEOUT`.
+    /// Reads the bad parts again, and returns true if every read returns the same bytes as before, or fails as before.
     async fn confirm_damage(&self, damage: &[BadPart]) -> Result<bool, JobError> {
         for _ in 0..CONFIRMING_READS {
             self.store.rt.sleep(CONFIRMING_READ_DELAY).await;
-            for bad in damage.iter().filter(|bad| bad.checksum.is_some()) {
+            for bad in damage {
                 let read = match &bad.blob_row {
                     Some(row) => row.blob.read_raw().await,
                     None => self.read(bad.block).await,

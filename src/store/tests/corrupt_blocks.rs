@@ -194,3 +194,28 @@ fn a_suspect_table_is_scrubbed_even_if_no_read_reports_it() {
         assert!(shard.store.ensure_intact().is_ok());
     });
 }
+
+#[test]
+fn a_table_that_the_disk_refuses_to_read_is_given_up_only_if_other_replicas_have_its_rows() {
+    for has_other_replicas in [false, true] {
+        let world = world(1);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = TestShard::open(&rt, options(), 0).await;
+            shard.shared.set_has_other_replicas(has_other_replicas);
+            shard.write(&[("a", Some("1"))]).await;
+            shard.store.flush().await;
+            world.disk(1).refuse_reads(&files(&world, "sst")[0].0);
+            assert!(read(&shard, "a").await.is_err());
+            rt.sleep(Duration::from_secs(600)).await;
+            assert_eq!(shard.store.has_gaps(), has_other_replicas);
+
+            world.disk(1).heal();
+            rt.sleep(Duration::from_secs(120)).await;
+            if !has_other_replicas {
+                assert_eq!(read(&shard, "a").await.expect("an answer").as_deref(), Some("1"));
+                assert!(shard.store.ensure_intact().is_ok());
+            }
+        });
+    }
+}

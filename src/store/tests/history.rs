@@ -327,6 +327,25 @@ fn a_damaged_run_is_an_error_and_then_shortens_history() {
 }
 
 #[test]
+fn the_only_replica_keeps_a_run_that_the_disk_refuses_to_read() {
+    let world = world(3);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        let at = shard.put_now("k", "1").await;
+        shard.put_now("k", "2").await;
+        shard.store.flush().await;
+        world.disk(1).refuse_reads(&history_tables(&world)[0]);
+        let read =
+            past_page(&shard.store, &between("k", "k"), PastView { at, selection: Selection::State }, 1, 1).await;
+        assert!(matches!(read, Err(PastError::Unreadable(_))));
+        shard.pass(Duration::from_secs(120)).await;
+        world.disk(1).heal();
+        assert_eq!(shard.value_at("k", at).await, Ok(Some("1".to_owned())));
+    });
+}
+
+#[test]
 #[ignore = "long run"]
 fn history_gives_way_oldest_first_and_no_put_is_refused() {
     const CAPACITY: u64 = 16 << 20;
