@@ -125,12 +125,6 @@ impl Client {
         self.rt.sleep(pause).await;
     }
 
-    /// Closes the connection and sleeps. A node would close it during a long pause, and the next request would fail.
-    pub(super) async fn sleep_disconnected(&mut self, pause: Duration) {
-        self.connection.close();
-        self.sleep(pause).await;
-    }
-
     fn draw(&mut self) -> ClientRequest {
         let plan = &self.plan;
         let recorder = &self.recorder;

@@ -63,8 +63,6 @@ pub(super) struct Excuses {
     pub(super) forgets_promises: Cell<bool>,
     /// True if writes may wait for compactions for so long that a few in a row outlast the timeout.
     pub(super) has_slow_replicas: Cell<bool>,
-    /// True if a page has only one or two rows, so that a membership change moves its rows slowly.
-    pub(super) has_tiny_pages: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
 }

@@ -90,8 +90,6 @@ const STREAMING_TIME_MAX: Duration = Duration::from_secs(900);
 const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
-/// The further time that compactions are given if tables have only a few rows, of which a shard may have thousands.
-const COMPACTION_WAIT: Duration = Duration::from_secs(300);
 
 /// Runs the plan of a seed, with the scenarios and key groups that the seed selects, and checks it.
 pub(crate) fn run_seed(seed: u64) -> Result<report::Report, Violation> {
@@ -141,7 +139,6 @@ fn run_recorded(
     let plan = Rc::new(plan.clone());
     recorder.excuses.forgets_promises.set(variation.forgets_promises());
     recorder.excuses.has_slow_replicas.set(variation.has_slow_replicas(&plan));
-    recorder.excuses.has_tiny_pages.set(variation.has_tiny_pages());
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);
@@ -411,14 +408,7 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
             client.sleep(READ_REPAIR_WAIT).await;
         }
         let text = format!("node {node} does not serve although all is healed: {op:?}");
-        let may_be_throttled = matches!(op.ask, Operation::Put { .. }) && recorder.excuses.has_slow_replicas.get();
-        let mut is_served = client.execute(node, &[op]).await;
-        if !is_served && may_be_throttled {
-            recorder.count(|counts| counts.excused_compaction_backlog += 1);
-            client.sleep_disconnected(COMPACTION_WAIT).await;
-            is_served = client.execute(node, &[put_to_all(&plan, &recorder)]).await;
-        }
-        if !is_served {
+        if !client.execute(node, &[op]).await {
             for node in 1..=plan.nodes {
                 client.record_metrics(node).await;
             }

@@ -34,8 +34,6 @@ const DRAIN_TIME: Duration = Duration::from_millis(250);
 const EPOCH_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 /// A membership change that lasts longer than this is cancelled.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The rate that pages of one or two rows must reach. Each page of history costs its receiver a table and its syncs.
-const TINY_PAGES_BYTES_PER_SECOND: u64 = 512;
 
 pub(super) struct Operator {
     rt: Rt,
@@ -83,12 +81,9 @@ impl Operator {
         self.epochs.values().next_back().expect("the first is always there")
     }
 
-    /// Returns the time that `MOVE_RATE`, or else the size of the pages, has required for all changes so far.
+    /// Returns the time that `MOVE_RATE` has required for all changes so far.
     pub(super) fn streaming_time(&self) -> Duration {
-        let mut rate = self.plan.changes.map_or(1, |changes| changes.move_rate);
-        if self.recorder.excuses.has_tiny_pages.get() {
-            rate = rate.min(TINY_PAGES_BYTES_PER_SECOND);
-        }
+        let rate = self.plan.changes.map_or(1, |changes| changes.move_rate);
         Duration::from_secs(self.streamed_bytes.values().sum::<u64>() / rate)
     }
 

@@ -144,12 +144,10 @@ pub(crate) struct Report {
     pub excused_forgotten_promise: u64,
     /// Writes whose consensus was interrupted at any other time, as when a slow proposer is skipped.
     pub excused_slow_proposer: u64,
-    /// The runs whose last membership changes were late only by the time that `MOVE_RATE` or tiny pages required.
+    /// The runs whose last membership changes were late only by the time that `MOVE_RATE` required.
     pub excused_move_rate: u64,
     /// The runs in which fewer than three members had not purged in time after a step of a clock.
     pub excused_late_purge: u64,
-    /// The puts after the faults that had to be repeated, because the compaction of tiny tables was still behind.
-    pub excused_compaction_backlog: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
     pub trace: u64,
 }
@@ -227,7 +225,6 @@ impl Report {
         self.excused_forgotten_promise += other.excused_forgotten_promise;
         self.excused_move_rate += other.excused_move_rate;
         self.excused_late_purge += other.excused_late_purge;
-        self.excused_compaction_backlog += other.excused_compaction_backlog;
         self.excused_slow_proposer += other.excused_slow_proposer;
     }
 

@@ -109,7 +109,7 @@ const OVERLOADING: [Limit; 7] = [
 
 /// The share of seeds that shrink [`Limit::MemtableAge`].
 const MEMTABLE_AGE_PERCENT: u8 = 80;
-/// The share of seeds that shrink [`Limit::MergeSteps`].
+/// The share of suitable seeds that shrink [`Limit::MergeSteps`].
 const MERGE_STEPS_PERCENT: u8 = 30;
 /// The cache of [`Variation::row_caching_node`].
 const ROW_CACHING_BYTES: u64 = 256 << 10;
@@ -154,7 +154,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         variation.shrunk.push(Limit::MemtableAge);
         variation.row_caching_node = (plan.nodes > 1).then_some(1);
     }
-    if rng.u8(..100) < MERGE_STEPS_PERCENT {
+    if rng.u8(..100) < MERGE_STEPS_PERCENT && Limit::MergeSteps.suits(&plan) {
         variation.shrunk.push(Limit::MergeSteps);
     }
     variation.shrunk.extend(subset(&mut rng, [30, 50, 70], [Limit::Pieces, Limit::PullMemory]));
@@ -210,10 +210,6 @@ impl Variation {
         self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
-    pub(super) fn has_tiny_pages(&self) -> bool {
-        self.shrunk.contains(&Limit::PageEntries)
-    }
-
     /// With tables of a few rows, compactions sync so often that each write may wait tenths of a second. An early
     /// throttle delays it by up to one tenth.
     pub(super) fn has_slow_replicas(&self, plan: &Plan) -> bool {
@@ -234,8 +230,19 @@ impl Limit {
     /// False if the checks of the plan need the full size.
     fn suits(self, plan: &Plan) -> bool {
         match self {
-            // Purging needs anti-entropy passes that complete between two faults.
-            Limit::PageEntries => plan.short_grace().is_none(),
+            // Purging needs anti-entropy passes that complete between two faults. And each page of history costs a
+            // joining member a table and its syncs, so the history of all keys would take minutes.
+            Limit::PageEntries => {
+                let moves_all_history =
+                    plan.changes.is_some() && Retention::draw(plan).is_some_and(Retention::keeps_all);
+                plan.short_grace().is_none() && !moves_all_history
+            }
+            // Compactions of tiny tables delay writes beyond a short timeout, but without faults all must succeed. And
+            // corrupt reads hold compactions up, whose backlog of tiny tables would then take minutes.
+            Limit::MergeSteps => {
+                let must_be_quick = plan.faults.are_none() && plan.has_short_timeout();
+                !must_be_quick && !plan.faults.rot
+            }
             // A node that drops a hint can make up for it only if it is a replica itself.
             Limit::HintSpace => {
                 plan.nodes == plan.replication_factor || !plan.keeps_all_hints() || plan.repair_every.is_some()

@@ -34,6 +34,11 @@ impl Retention {
         has_history.then_some(Retention { window, others, has_slips })
     }
 
+    /// True if the history of all workloads outlasts the run.
+    pub(in crate::sim) fn keeps_all(self) -> bool {
+        self.others == LONG
+    }
+
     pub(in crate::sim) fn rules(self) -> PrefixRules {
         let windows = Windows::new(self.others, &[(KEY_PREFIX.to_owned(), self.window)].into());
         PrefixRules::new(&[].into()).with_history(windows)

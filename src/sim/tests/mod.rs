@@ -141,7 +141,7 @@ fn same_seed_same_history() {
         let again = run_model(seed).expect("the model test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
-    for seed in sized(3..4, 0..10) {
+    for seed in sized(3..4, 0..20) {
         let first = sim::run_seed(seed).expect("the cluster test tells more");
         let again = sim::run_seed(seed).expect("the cluster test tells more");
         assert_eq!(first, again, "seed {seed}");
@@ -357,7 +357,6 @@ fn transactions_that_were_admitted_without_a_limit_are_answered() {
 /// Covers the excuses that need faults or history. The others have a test in `src/sim/excuses.rs`.
 fn assert_excuses_stay_under_their_ceilings(sum: &sim::report::Report) {
     assert!(sum.excused_move_rate <= 1 && sum.excused_late_purge <= 1, "{sum:?}");
-    assert!(sum.excused_compaction_backlog <= 1, "{sum:?}");
     assert!(sum.excused_late_deletion <= sum.listings / 10, "{sum:?}");
     assert!(sum.excused_preempted_attempt <= sum.past_answered / 100, "{sum:?}");
     assert!(sum.excused_skipped_write <= 2 + sum.past_answered / 10_000, "{sum:?}");
