@@ -39,6 +39,12 @@ struct Write {
     users: Cell<usize>,
 }
 
+/// True if all attempts of this request are promised one answer. A full disk may carry out deletions without a receipt.
+pub(super) fn gets_receipt(plan: &Plan, operation: &Operation) -> bool {
+    let only_deletes = operation.items().iter().all(|item| matches!(item.action, Action::Read | Action::Delete));
+    operation.is_write() && !(only_deletes && plan.faults.full_disks)
+}
+
 impl Repeater {
     pub(super) fn new(id: u16, seed: u64) -> Repeater {
         Repeater { rng: fastrand::Rng::with_seed(seed ^ 0x6f6e_6365 ^ u64::from(id) << 32), very_late_one_in: 400 }

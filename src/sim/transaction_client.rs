@@ -14,7 +14,7 @@ use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
-use super::repeater::Repeater;
+use super::repeater::{Repeater, gets_receipt};
 use super::report::Report;
 use crate::checker::encoding::Keys;
 use crate::checker::record::Anomaly;
@@ -245,7 +245,7 @@ impl TransactionClient {
             let operation = operation.clone();
             Ok(result.map(|result| Call { invoke, complete, operation, result }))
         };
-        let call = match self.repeater.as_mut().filter(|_| operation.is_write()) {
+        let call = match self.repeater.as_mut().filter(|_| gets_receipt(&self.client.plan, &operation)) {
             Some(repeater) => repeater.execute(&self.client, node, &operation, keys).await?,
             None => {
                 let request = (&operation, operation.request(keys, consistency).bytes("node"));

@@ -15,7 +15,7 @@ use super::cluster::SimCluster;
 use super::conditional_client::{CROWD_CLIENTS, ConditionalClient};
 use super::plan::Plan;
 use super::recorder::Recorder;
-use super::repeater::Repeater;
+use super::repeater::{Repeater, gets_receipt};
 use crate::checker::encoding::Keys;
 use crate::checker::past::workload::{self, KEYS, MIXED_KEY, WEAK_KEY};
 use crate::checker::record::Anomaly;
@@ -73,6 +73,7 @@ pub(super) fn start_repeater(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &R
             let value = client.recorder.next_value().cast_signed();
             let operation = workload::draw(&mut rng, value, Some(wall_ms_at(client.rt.now())));
             if operation.items()[0].key != WEAK_KEY
+                && gets_receipt(&client.plan, &operation)
                 && let Some(call) = repeater.execute(&client, node, &operation, &keys()).await
             {
                 record_write(&client.recorder, node, call);
