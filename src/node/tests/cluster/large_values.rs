@@ -125,6 +125,24 @@ fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
 }
 
 #[test]
+#[ignore = "long run"]
+fn large_values_that_the_disk_refuses_to_read_are_restored_from_other_replicas() {
+    let cluster = start();
+    write_all(&cluster, 3);
+    let disk = cluster.world.disk(ip_of(B));
+    let mut files = disk.files().into_iter().map(|(path, _)| path);
+    let file = files.rfind(|path| path.extension() == Some("blob".as_ref()));
+    disk.refuse_reads(&file.expect("a blob file"));
+    for n in 0..KEYS {
+        read_local(&cluster, B, &format!("k{n}"));
+    }
+    cluster.world.run_for(Duration::from_secs(300));
+    assert!(cluster.logged(B, ".blob.damaged"));
+    assert_eq!(cluster.metric(B, "gaps"), 0);
+    assert_has_all(&cluster, B);
+}
+
+#[test]
 fn sizes_exclude_metadata_and_dead_rows_and_come_from_no_blob_file() {
     let cluster = start();
     let long = value(0);
