@@ -282,13 +282,13 @@ impl ClockWriter {
         // A core that has drained may still have assigned versions for the clients of a slower core.
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
         let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
+        let mut rollback_state = members.rollback_guard.state;
+        // A renewal that is still in flight stores a later generation, which this write must not take back.
+        if let Some(unwritten) = self.unwritten {
+            rollback_state.generation = unwritten.generation;
+        }
         if let Some(bound) = &self.bound {
-            let bytes = encode(
-                least_ms.max(bound.started_ahead_ms),
-                members.rollback_guard.state,
-                &members.rollback_guard,
-                peers,
-            );
+            let bytes = encode(least_ms.max(bound.started_ahead_ms), rollback_state, &members.rollback_guard, peers);
             if let Err(why) = self.file.write_now(&members.rt, &bytes).await {
                 members.logger.warn(&why);
             }

@@ -8,7 +8,9 @@ use super::membership::{Files, KEYS};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::checksummed;
 use crate::base::test_size::seeds;
+use crate::node::peer::clock_bound::ClockFile;
 use crate::node::tests::client::{get, post};
 use crate::rt::sim::disk::Fault;
 
@@ -215,6 +217,28 @@ fn an_unsynced_clock_file_is_not_mistaken_for_a_rollback() {
         cluster.world.resume(ip_of(B));
         cluster.boot(C);
         (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+    }
+}
+
+#[test]
+fn a_stop_during_a_write_of_the_clock_file_keeps_its_generation() {
+    for seed in seeds(4) {
+        let cluster = TestCluster::running(seed);
+        cluster.world.run_for(DETECTED_AFTER);
+        let disk = cluster.world.disk(ip_of(C));
+        let stored_generation = || {
+            let bytes = disk.read(Path::new("/data/CLOCK")).expect("a member has the file");
+            checksummed::decode::<ClockFile>(&bytes, 1).unwrap().rollback_state.generation
+        };
+        // The sync after the rename then outlasts the shutdown.
+        disk.slow_down(Duration::from_millis(300));
+        let before = stored_generation();
+        while stored_generation() == before {
+            cluster.world.run_for(Duration::from_millis(1));
+        }
+        let renewed = stored_generation();
+        cluster.stop(C);
+        assert_eq!(stored_generation(), renewed, "SEED={seed}");
     }
 }
 
