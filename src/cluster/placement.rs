@@ -167,6 +167,13 @@ impl Placement {
         self.next.as_ref().map_or(0, |next| next.replication_factor()).max(self.ring.replication_factor())
     }
 
+    /// True if the rows of every slice are already on a second replica. Joining and lost replicas do not count, and
+    /// nobody knows who has which rows in a forced epoch.
+    #[must_use]
+    pub(crate) fn has_redundancy(&self) -> bool {
+        self.forced_senders.is_empty() && usize::from(self.ring.replication_factor()) > self.lost.len() + 1
+    }
+
     /// Returns the quorum that `required` requires among `targets`, which are the replicas of the slice in any order.
     #[must_use]
     #[inline]

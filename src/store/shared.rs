@@ -342,7 +342,7 @@ impl Shared {
         self.purge_limit_ms.get()
     }
 
-    /// Sets whether other members also store this node's keys, which is initially not assumed.
+    /// Sets whether other members already have this node's rows. Until this is called, they do not.
     pub(crate) fn set_has_other_replicas(&self, has_others: bool) {
         self.has_other_replicas.set(has_others);
     }

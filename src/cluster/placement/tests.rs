@@ -19,6 +19,17 @@ fn joint_placement(old: Configuration, new: Configuration, lost: &[usize]) -> Re
     Placement::new(&epoch, |name| NodeId(name[1..].parse().unwrap()), 8)
 }
 
+#[test]
+fn joining_and_lost_replicas_give_no_redundancy() {
+    let has_redundancy = |old, new, lost: &[usize]| joint_placement(old, new, lost).unwrap().has_redundancy();
+    let three = |n| configuration(&[0, 1, 2], n);
+    assert!(!has_redundancy(three(1), three(3), &[]));
+    assert!(!has_redundancy(configuration(&[0], 3), three(3), &[]));
+    assert!(has_redundancy(three(3), three(1), &[]));
+    assert!(has_redundancy(three(3), configuration(&[0, 1, 3], 3), &[2]));
+    assert!(!has_redundancy(three(2), configuration(&[0, 1, 3], 2), &[2]));
+}
+
 /// Returns the first seed whose random change loses redundancy: a row on at least half of the old replicas, not all of
 /// them lost, ends up on too few new ones.
 fn loses_rows() -> Option<u64> {

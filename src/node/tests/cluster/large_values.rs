@@ -25,6 +25,11 @@ fn write_all(cluster: &TestCluster, write_quorum: u8) {
     cluster.world.run_for(SETTLE_TIME);
 }
 
+fn last_blob_file(cluster: &TestCluster, node: u16) -> PathBuf {
+    let mut files = cluster.world.disk(ip_of(node)).files().into_iter().map(|(path, _)| path);
+    files.rfind(|path| path.extension() == Some("blob".as_ref())).expect("a blob file")
+}
+
 /// Asserts that the node has every value, by reading them while the other nodes are down.
 fn assert_has_all(cluster: &TestCluster, node: u16) {
     for other in [A, B, C].into_iter().filter(|other| *other != node) {
@@ -110,10 +115,7 @@ fn a_majority_read_takes_a_large_value_from_one_replica() {
 fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
     let cluster = start();
     write_all(&cluster, 3);
-    let disk = cluster.world.disk(ip_of(B));
-    let mut files = disk.files().into_iter().map(|(path, _)| path);
-    let file = files.rfind(|path| path.extension() == Some("blob".as_ref()));
-    assert!(disk.flip(&file.expect("a blob file"), 100, 1));
+    assert!(cluster.world.disk(ip_of(B)).flip(&last_blob_file(&cluster, B), 100, 1));
     for n in 0..KEYS {
         let found = read_local(&cluster, B, &format!("k{n}"));
         assert!(found == format!("200 {}", value(n)), "k{n}: {found:.40}");
@@ -129,10 +131,7 @@ fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
 fn large_values_that_the_disk_refuses_to_read_are_restored_from_other_replicas() {
     let cluster = start();
     write_all(&cluster, 3);
-    let disk = cluster.world.disk(ip_of(B));
-    let mut files = disk.files().into_iter().map(|(path, _)| path);
-    let file = files.rfind(|path| path.extension() == Some("blob".as_ref()));
-    disk.refuse_reads(&file.expect("a blob file"));
+    cluster.world.disk(ip_of(B)).refuse_reads(&last_blob_file(&cluster, B));
     for n in 0..KEYS {
         read_local(&cluster, B, &format!("k{n}"));
     }
@@ -179,4 +178,19 @@ fn sizes_exclude_metadata_and_dead_rows_and_come_from_no_blob_file() {
         }
     }
     assert!(disks.iter().all(|disk| disk.rotten_reads() == 0));
+}
+
+#[test]
+#[ignore = "long run"]
+fn large_values_that_the_disk_refuses_to_read_are_kept_while_they_get_their_first_copies() {
+    let cluster = TestCluster { on_disk: true, replication_factor: 1, ..TestCluster::new(0) }.started();
+    write_all(&cluster, 1);
+    let disk = cluster.world.disk(ip_of(B));
+    disk.refuse_reads(&last_blob_file(&cluster, B));
+    cluster.request_change(A, r#"{"set":{"n":3}}"#);
+    cluster.world.run_for(Duration::from_secs(300));
+    assert!(cluster.logged(B, "no other replica has these rows") && !cluster.logged(B, ".blob.damaged"));
+    disk.heal();
+    cluster.world.run_for(Duration::from_secs(120));
+    assert_has_all(&cluster, C);
 }
