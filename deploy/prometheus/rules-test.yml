@@ -4,6 +4,23 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - series: kvstore_gaps{instance="a:1"}
+        values: "1x10"
+      - series: kvstore_shards_closed{instance="a:1"}
+        values: "0x10"
+      # This member is repaired by the others.
+      - series: kvstore_gaps{instance="b:1"}
+        values: "0x7 1 1 0"
+      - series: kvstore_shards_closed{instance="b:1"}
+        values: "0x10"
+    alert_rule_test:
+      - alertname: KvstoreDamaged
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 cannot read some of its rows; its log names the file" }
+  - interval: 1m
+    input_series:
       - series: kvstore_refused_compaction_plans_total{instance="a:1"}
         values: "0 0 1x70"
     alert_rule_test:

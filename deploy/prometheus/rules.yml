@@ -81,6 +81,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full or fails"
 
+      # A damaged node stays ready. Other replicas send the rows of a few blocks again well within this time.
+      - alert: KvstoreDamaged
+        expr: kvstore_gaps + kvstore_shards_closed > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot read some of its rows; its log names the file"
+
       - alert: KvstoreCompactionPlanRefused
         expr: increase(kvstore_refused_compaction_plans_total[1h]) > 0
         labels: { severity: warning }

@@ -301,7 +301,7 @@ pub struct Stats {
     pub room: DiskSpace,
     /// The number of replaced files that could not be unlinked. The next start removes them.
     pub unlink_failures: u64,
-    /// The number of key ranges that were lost to corruption and cannot be read.
+    /// The number of key ranges that cannot be read: those lost to corruption, and one for each unreadable table.
     pub gaps: u64,
 }
 
@@ -350,6 +350,7 @@ impl Store {
     pub fn stats(&self) -> Stats {
         let state = self.state.borrow();
         let totals = state.levels.totals();
+        let unreadable_tables = state.levels.tables().filter(|table| table.is_unreadable()).count();
         let mut stats = Stats {
             flushes: self.counters.flushes.get(),
             compactions: self.counters.compactions.get(),
@@ -359,7 +360,7 @@ impl Store {
             frozen_memtables: state.frozen.len() as u64,
             log_queue_bytes: self.wal.queued_bytes() as u64,
             full: self.wal.is_rejecting_puts(),
-            gaps: state.gaps.iter().count() as u64,
+            gaps: (state.gaps.iter().count() + unreadable_tables) as u64,
             room: self.admission.space_state(),
             l0_files: state.levels.level(0).len() as u64,
             index_bytes: state.levels.memory_bytes(),

@@ -156,6 +156,7 @@ impl<'a> Scrub<'a> {
             return Ok(());
         };
         if let Some(kept) = damage.iter().find(|bad| !self.store.shared.may_give_up(&bad.error)) {
+            self.table.mark_unreadable();
             let advice = "no other replica has these rows, so they are kept; mend the disk, or salvage the directory";
             return Err(JobError::Damaged(format!("{}; {advice}", kept.error)));
         }

@@ -87,6 +87,8 @@ pub(crate) struct Table {
     meta_with_blobs: Option<Box<TableMeta>>,
     /// True if a read of this table has failed, so that it must be scrubbed.
     suspect: Cell<bool>,
+    /// True if a scrub has kept this table although the disk refuses to read a part of it.
+    unreadable: Cell<bool>,
     /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
     corruption: Cell<Option<(u32, Instant)>>,
     /// The cache's number of evictions when the whole table was last read into it.
@@ -211,6 +213,7 @@ impl Table {
             index_partitions,
             filter_partitions,
             suspect: Cell::new(false),
+            unreadable: Cell::new(false),
             corruption: Cell::new(None),
             warmed_at: Cell::new(None),
         }))
@@ -221,9 +224,19 @@ impl Table {
         self.suspect.get()
     }
 
+    pub(super) fn is_unreadable(&self) -> bool {
+        self.unreadable.get()
+    }
+
+    /// Records that the table is kept although the disk refuses to read a part of it.
+    pub(super) fn mark_unreadable(&self) {
+        self.unreadable.set(true);
+    }
+
     /// Records that the whole table can be read.
     pub(super) fn mark_healthy(&self) {
         self.suspect.set(false);
+        self.unreadable.set(false);
         self.corruption.set(None);
     }
 

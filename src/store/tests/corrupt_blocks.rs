@@ -209,13 +209,41 @@ fn a_table_that_the_disk_refuses_to_read_is_given_up_only_if_other_replicas_have
             assert!(read(&shard, "a").await.is_err());
             rt.sleep(Duration::from_secs(600)).await;
             assert_eq!(shard.store.has_gaps(), has_other_replicas);
+            assert_eq!(shard.store.stats().gaps, 1);
 
             world.disk(1).heal();
             rt.sleep(Duration::from_secs(120)).await;
             if !has_other_replicas {
                 assert_eq!(read(&shard, "a").await.expect("an answer").as_deref(), Some("1"));
                 assert!(shard.store.ensure_intact().is_ok());
+                assert_eq!(shard.store.stats().gaps, 0);
             }
         });
     }
+}
+
+#[test]
+fn a_table_that_becomes_readable_between_the_confirming_reads_is_kept() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options(), 0).await;
+        shard.shared.set_has_other_replicas(true);
+        shard.write(&[("a", Some("1"))]).await;
+        shard.store.flush().await;
+        let disk = world.disk(1);
+        disk.refuse_reads(&files(&world, "sst")[0].0);
+        assert!(read(&shard, "a").await.is_err());
+        // The first scrub after a minute would give the block up.
+        rt.sleep(Duration::from_secs(61)).await;
+        let ops = disk.ops();
+        while disk.ops() == ops {
+            rt.sleep(Duration::from_millis(10)).await;
+        }
+        rt.sleep(Duration::from_millis(150)).await;
+        disk.heal();
+        rt.sleep(Duration::from_secs(120)).await;
+        assert!(shard.store.ensure_intact().is_ok());
+        assert_eq!(read(&shard, "a").await.expect("an answer").as_deref(), Some("1"));
+    });
 }

@@ -1,4 +1,4 @@
-//! Tests of a standalone node that has a flipped bit on its disk.
+//! Tests of a standalone node whose disk has a flipped bit, or refuses to read a file.
 
 use std::time::Duration;
 
@@ -14,6 +14,33 @@ fn a_corrupt_block_is_reported_and_other_keys_are_served() {
 #[test]
 fn a_corrupt_large_value_is_reported_and_other_keys_are_served() {
     assert_a_flipped_bit_costs_one_key("blob", 60, 40_000);
+}
+
+#[test]
+fn values_that_the_disk_has_refused_to_read_are_served_once_it_works_again() {
+    let node = TestNode::new(3, 1, 1);
+    let request = |text: String| node.client(async |client| client.request(&text).await);
+    let is_served = |at: usize| request(get(&format!("/kv/k{at}"))).starts_with("200 ");
+    for at in 0..60 {
+        request(put(&format!("k{at}"), &"v".repeat(40_000)));
+    }
+    node.stop(Duration::from_secs(5));
+    let disk = node.world.disk(SERVER);
+    let mut files = disk.files().into_iter().map(|(path, _)| path);
+    disk.refuse_reads(&files.find(|path| path.extension() == Some("blob".as_ref())).expect("a blob file"));
+    node.boot(1);
+    let refused = request(get("/kv/k0"));
+    assert!(refused.starts_with("500 "), "{refused:.200}");
+    node.world.run_for(Duration::from_secs(180));
+    assert!(node.log.borrow().iter().any(|line| line.contains("mend the disk, or salvage")));
+    assert!(request(put("new", "v")).starts_with("200 "));
+    let health = request(get("/health"));
+    assert!(health.starts_with("503 ") && health.contains("\"damaged\""), "{health}");
+
+    disk.heal();
+    node.world.run_for(Duration::from_secs(120));
+    assert!((0..60).all(is_served));
+    assert!(request(get("/health")).starts_with("200 "));
 }
 
 fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes: usize) {
