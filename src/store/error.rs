@@ -72,6 +72,12 @@ impl FileError {
         ))
     }
 
+    /// True if the error says nothing about the file, because the process lacks descriptors, memory or rights.
+    pub(super) fn is_no_damage(&self) -> bool {
+        use io::ErrorKind::{OutOfMemory, PermissionDenied, ResourceBusy};
+        matches!(self.io, Some(ResourceBusy | OutOfMemory | PermissionDenied))
+    }
+
     /// Adds the checksum of the bytes in which this error was found.
     pub(crate) fn found_in(self, bytes: &[u8]) -> LoadError {
         LoadError { checksum: self.io.is_none().then(|| crc32fast::hash(bytes)), error: self }

@@ -141,7 +141,13 @@ impl Disk {
     /// From now on the device reports an error for each read of this file.
     #[cfg(test)]
     pub(crate) fn refuse_reads(&self, path: &Path) {
-        self.with(|drive| drive.unreadable = Some(path.to_owned()));
+        self.fail_reads(path, io::ErrorKind::Other);
+    }
+
+    /// From now on each read of this file fails with an error of this kind.
+    #[cfg(test)]
+    pub(crate) fn fail_reads(&self, path: &Path, kind: io::ErrorKind) {
+        self.with(|drive| drive.unreadable = Some((path.to_owned(), kind)));
     }
 
     /// Ends [`Disk::rot_reads`]. Faults injected for single operations remain.
@@ -285,7 +291,7 @@ pub(super) struct Drive {
     /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,
     rotten_reads: u64,
-    pub(super) unreadable: Option<PathBuf>,
+    pub(super) unreadable: Option<(PathBuf, io::ErrorKind)>,
     pub(super) slowness: Duration,
     pub(super) throttle: Throttle,
 }

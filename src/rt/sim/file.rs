@@ -224,8 +224,11 @@ impl File {
     pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let fault = self.process.begin(Op::Read, |_| ()).await;
         self.process.transfer_latency(len).await;
-        let is_unreadable = self.process.drive(|drive| drive.unreadable.as_ref() == Some(&self.path));
-        let fault = if is_unreadable { Some(Fault::Io) } else { fault };
+        if let Some((path, kind)) = self.process.drive(|drive| drive.unreadable.clone())
+            && path == self.path
+        {
+            return Err(kind.into());
+        }
         if let Some(error) = fault.and_then(|fault| fault.error(false)) {
             return Err(error);
         }

@@ -186,7 +186,7 @@ impl History {
                 }
                 match opened {
                     Ok(table) => tables.push(table),
-                    Err(error) if is_no_damage(&error) => return Err(error),
+                    Err(error) if error.is_no_damage() => return Err(error),
                     Err(error) => self.shorten(times.until_ms, meta.bytes, &format!("a table is damaged: {error}")),
                 }
             }
@@ -288,12 +288,6 @@ impl History {
             store.update_admission();
         }
     }
-}
-
-/// True if the error says nothing about the file, because the process lacks descriptors, memory or rights.
-pub(super) fn is_no_damage(error: &FileError) -> bool {
-    use io::ErrorKind::{OutOfMemory, PermissionDenied, ResourceBusy};
-    matches!(error.io, Some(ResourceBusy | OutOfMemory | PermissionDenied))
 }
 
 /// Corrects the error of a history table, which takes itself for one in `sst`.

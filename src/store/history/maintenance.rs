@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::History;
-use super::files::{in_history_dir, is_no_damage};
+use super::files::in_history_dir;
 use super::run::Run;
 use super::writer::RunWriter;
 use crate::base::scan::Direction;
@@ -129,7 +129,7 @@ async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
 
 /// Converts the error of a read. Only [`JobError::Damaged`] counts towards giving up the run.
 fn read_failure(store: &Store, error: FileError) -> JobError {
-    if is_no_damage(&error) || !store.shared.may_give_up(&error) {
+    if error.is_no_damage() || !store.shared.may_give_up(&error) {
         return error.into();
     }
     JobError::Damaged(in_history_dir(error).to_string())

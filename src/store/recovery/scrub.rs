@@ -14,7 +14,8 @@
 //! at fault. Nothing is given up then, and the table is scrubbed again later.
 //!
 //! A block that the disk refuses to read is given up after `IO_ERROR_TIMEOUT`, but only if other replicas can send its
-//! rows. The only replica keeps trying, and its compactions wait, because the disk may work again.
+//! rows. The only replica keeps trying, and its compactions wait, because the disk may work again. A read that fails
+//! for lack of descriptors, memory or rights says nothing about the block, so every replica keeps trying then.
 //!
 //! After a scrub, compactions continue normally. The corrupt file is kept under another name until the shard is opened
 //! without a gap, because an operator may want its bytes if no other replica has the rows.
@@ -150,7 +151,10 @@ impl<'a> Scrub<'a> {
     }
 
     async fn run(&self) -> Result<(), JobError> {
-        let Findings { damage, intact } = self.find_bad_parts(|| true).await?;
+        let Findings { mut damage, intact } = self.find_bad_parts(|| true).await?;
+        if let Some(at) = damage.iter().position(|bad| bad.error.is_no_damage()) {
+            return Err(damage.swap_remove(at).error.into());
+        }
         let Some(first) = damage.first() else {
             self.table.mark_healthy();
             return Ok(());

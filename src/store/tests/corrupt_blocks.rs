@@ -1,6 +1,7 @@
 //! Tests of corrupt blocks. Each loses only its own rows, and reads of those rows fail instead of returning wrong data.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -219,6 +220,28 @@ fn a_table_that_the_disk_refuses_to_read_is_given_up_only_if_other_replicas_have
                 assert_eq!(shard.store.stats().gaps, 0);
             }
         });
+    }
+}
+
+#[test]
+fn a_lack_of_descriptors_memory_or_rights_is_not_taken_for_damage() {
+    for kind in [ErrorKind::ResourceBusy, ErrorKind::OutOfMemory, ErrorKind::PermissionDenied] {
+        for has_other_replicas in [false, true] {
+            let world = world(1);
+            let rt = world.boot(1, 1).remove(0);
+            world.run(&rt, async {
+                let mut shard = TestShard::open(&rt, options(), 0).await;
+                shard.shared.set_has_other_replicas(has_other_replicas);
+                shard.write(&[("a", Some("1"))]).await;
+                shard.store.flush().await;
+                world.disk(1).fail_reads(&files(&world, "sst")[0].0, kind);
+                assert!(read(&shard, "a").await.is_err());
+                rt.sleep(Duration::from_secs(600)).await;
+                assert_eq!(shard.store.stats().gaps, 0, "{kind}");
+                world.disk(1).heal();
+                assert_eq!(read(&shard, "a").await.expect("an answer").as_deref(), Some("1"));
+            });
+        }
     }
 }
 
