@@ -49,6 +49,9 @@ pub(crate) struct Placement {
     zones: Zones,
     /// In a forced epoch, the members that send all their rows. Both rings are then the new one.
     pub forced_senders: Vec<NodeId>,
+    /// True if every slice has at least two replicas that are neither joining nor declared lost. It is false in a
+    /// forced epoch, where nobody knows who has which rows.
+    pub has_redundancy: bool,
 }
 
 impl Placement {
@@ -75,7 +78,10 @@ impl Placement {
             joint: Vec::new(),
             zones: Zones::new(epoch, &id, id_limit),
             forced_senders,
+            has_redundancy: false,
         };
+        let survivors = |slice| placement.ring.replicas(slice).iter().filter(|node| !placement.lost.contains(node));
+        placement.has_redundancy = !epoch.is_forced && Slice::all().all(|slice| survivors(slice).count() > 1);
         if placement.next.is_some() {
             let runs = placement.runs();
             let joint =
@@ -165,13 +171,6 @@ impl Placement {
     #[must_use]
     pub(crate) fn replication_factor(&self) -> u16 {
         self.next.as_ref().map_or(0, |next| next.replication_factor()).max(self.ring.replication_factor())
-    }
-
-    /// True if the rows of every slice are already on a second replica. Joining and lost replicas do not count, and
-    /// nobody knows who has which rows in a forced epoch.
-    #[must_use]
-    pub(crate) fn has_redundancy(&self) -> bool {
-        self.forced_senders.is_empty() && usize::from(self.ring.replication_factor()) > self.lost.len() + 1
     }
 
     /// Returns the quorum that `required` requires among `targets`, which are the replicas of the slice in any order.

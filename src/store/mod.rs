@@ -301,7 +301,8 @@ pub struct Stats {
     pub room: DiskSpace,
     /// The number of replaced files that could not be unlinked. The next start removes them.
     pub unlink_failures: u64,
-    /// The number of key ranges that cannot be read: those lost to corruption, and one for each unreadable table.
+    /// The number of key ranges that cannot be read: those lost to corruption, and the tables that a scrub has kept
+    /// although the disk refuses to read them.
     pub gaps: u64,
 }
 

@@ -342,7 +342,7 @@ impl Shared {
         self.purge_limit_ms.get()
     }
 
-    /// Sets whether other members already have this node's rows. Until this is called, they do not.
+    /// Sets whether other replicas should already have this node's rows. It is false until this is called.
     pub(crate) fn set_has_other_replicas(&self, has_others: bool) {
         self.has_other_replicas.set(has_others);
     }

@@ -230,6 +230,7 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"status":"disk_full","version":"9.0.0","l0_files":99}"#, "The disk of c:1 is full"),
     (r#"{"status":"disk_low"}"#, "The disk of c:1 is nearly full"),
     (r#"{"status":"degraded","gaps":1}"#, "c:1 has damaged data, which the other members send again"),
+    (r#"{"status":"damaged","gaps":1}"#, "c:1 has damaged data that nobody else has: check its disk first."),
     (r#"{"status":"degraded"}"#, "c:1 has no link to a member that this node reaches"),
     (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
     (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),

@@ -21,13 +21,22 @@ fn joint_placement(old: Configuration, new: Configuration, lost: &[usize]) -> Re
 
 #[test]
 fn joining_and_lost_replicas_give_no_redundancy() {
-    let has_redundancy = |old, new, lost: &[usize]| joint_placement(old, new, lost).unwrap().has_redundancy();
+    let has_redundancy = |old, new, lost: &[usize]| joint_placement(old, new, lost).unwrap().has_redundancy;
     let three = |n| configuration(&[0, 1, 2], n);
     assert!(!has_redundancy(three(1), three(3), &[]));
     assert!(!has_redundancy(configuration(&[0], 3), three(3), &[]));
     assert!(has_redundancy(three(3), three(1), &[]));
     assert!(has_redundancy(three(3), configuration(&[0, 1, 3], 3), &[2]));
     assert!(!has_redundancy(three(2), configuration(&[0, 1, 3], 2), &[2]));
+
+    // Each slice has one replica in each zone, so the loss of a whole zone leaves two.
+    let mut zoned = configuration(&[0, 1, 2, 3, 4, 5], 3);
+    for (at, member) in zoned.seats.iter_mut().enumerate() {
+        member.zone = format!("z{}", at / 2);
+    }
+    let mut remaining = zoned.clone();
+    remaining.seats.truncate(4);
+    assert!(has_redundancy(zoned, remaining, &[4, 5]));
 }
 
 /// Returns the first seed whose random change loses redundancy: a row on at least half of the old replicas, not all of

@@ -123,6 +123,7 @@ impl StatusCollector {
             let table = &cluster.peers.member_table;
             MembersStatus {
                 replication_factor: cluster.members.replication_factor(),
+                has_redundancy: cluster.members.placement.has_redundancy,
                 restored: cluster
                     .members
                     .origin

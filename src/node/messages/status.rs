@@ -65,6 +65,8 @@ pub(crate) struct MembersStatus {
     pub view: ClusterView,
     /// The replication factor N.
     pub replication_factor: u16,
+    /// True if other replicas should have this node's rows, so that they can repair its damage.
+    pub has_redundancy: bool,
     /// Describes the consistency of requests that name none.
     pub consistency: String,
     /// The name of each other member.
@@ -96,8 +98,7 @@ impl NodeStatus {
         match members.map_or("ok", |members| members.view.status()) {
             _ if self.stopping => "stopping",
             "ok" | "degraded" if full => "disk_full",
-            // Other replicas can send the missing rows.
-            "ok" if damaged && members.is_some_and(|members| members.replication_factor > 1) => "degraded",
+            "ok" if damaged && members.is_some_and(|members| members.has_redundancy) => "degraded",
             "ok" if damaged => "damaged",
             "ok" if low => "disk_low",
             "ok" if !self.access_warnings.is_empty() => "access_warning",

@@ -244,7 +244,7 @@ impl Router {
             shards.skew_ms = peers.clocks.excessive_skew_ms();
             shards.shared.confirm_clock(peers.clocks.is_confirmed());
             shards.shared.limit_purging(cluster.purging.state().limit_ms);
-            shards.shared.set_has_other_replicas(cluster.members.placement.has_redundancy());
+            shards.shared.set_has_other_replicas(cluster.members.placement.has_redundancy);
             confirms_steps = peers.clocks.confirms_steps();
         }
         self.core.trusted_time.poll(shards, now, confirms_steps);

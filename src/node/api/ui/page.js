@@ -236,9 +236,9 @@ function* ofMember(member, cluster) {
   if (member.connection_warning) yield ["warn", `On ${name}, ${member.connection_warning}.`];
   if (member.disk_saturated) yield ["warn", `Requests wait for the disk of ${name} most of the time: ${member.disk_saturated_by_reads ? "more memory" : "a faster disk"} would help.`];
   if (isDamaged(member)) {
-    yield cluster.n > 1
+    yield cluster.n > 1 && member.status !== "damaged"
       ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, code("node.log"), "."]
-      : ["bad", `${name} has damaged data that nobody else has: restore a backup, or stop it and run `, code("kvstore salvage"), ", which keeps only what can still be read."];
+      : ["bad", `${name} has damaged data that nobody else has: check its disk first. If the damage stays, restore a backup, or stop it and run `, code("kvstore salvage"), ", which keeps only what can still be read."];
   }
   if (endsSoon(member)) {
     const [tone, ends] = seconds > 0 ? ["warn", `ends in ${span(seconds)}`] : ["bad", "has ended"];

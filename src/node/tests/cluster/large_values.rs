@@ -190,6 +190,7 @@ fn large_values_that_the_disk_refuses_to_read_are_kept_while_they_get_their_firs
     cluster.request_change(A, r#"{"set":{"n":3}}"#);
     cluster.world.run_for(Duration::from_secs(300));
     assert!(cluster.logged(B, "no other replica has these rows") && !cluster.logged(B, ".blob.damaged"));
+    cluster.wait_for_health(B, "\"status\":\"damaged\"");
     disk.heal();
     cluster.world.run_for(Duration::from_secs(120));
     assert_has_all(&cluster, C);

@@ -44,6 +44,7 @@ fn status() -> NodeStatus {
             upgrade_warning: None,
             consistency: String::new(),
             replication_factor: 3,
+            has_redundancy: true,
             restored: None,
             purge_report: PurgeReport::default(),
             purge_warning: Some(PurgeWarning::new(Reason::MemberDown, down, Some(10_000))),
