@@ -74,11 +74,15 @@ fn read_from_stalled_disk(disk: &Disk, count: usize, len: usize) {
     let mut writer = send(&node, "PUT", "late", &value(count));
     wait_until("stalled", || (in_flight()[1] > 0).then_some(()).ok_or_else(String::new));
     let readers: Vec<_> = (0..count).map(|key| send(&node, "GET", &key.to_string(), "")).collect();
-    wait_until("using half of the queue", || {
-        let reads = in_flight()[0];
-        (reads >= depth / 2).then_some(()).ok_or_else(|| format!("{reads} of {depth} requests"))
+    let queued = || in_flight().iter().sum::<usize>();
+    // A core may use only just over half of its share. Transfers wait in order, and the next one may be a long one that
+    // needs the other half, such as a read that warms the cache.
+    wait_until("holding all reads, in over a quarter of the queue", || {
+        let metrics = client.get("/metrics").expect("no core is blocked").text();
+        let has_all_reads = metrics.contains(&format!("\"reads\":{count},"));
+        (has_all_reads && queued() > depth / 4).then_some(()).ok_or_else(|| format!("{:?}: {metrics}", in_flight()))
     });
-    let assert_has_room = || assert!(in_flight().iter().sum::<usize>() < depth, "{:?} of {depth}", in_flight());
+    let assert_has_room = || assert!(queued() < depth, "{:?} of {depth}", in_flight());
     for key in in_memory {
         assert_has_room();
         assert_eq!(client.get(&format!("/kv/{key}")).expect("no core is blocked").text(), key);
