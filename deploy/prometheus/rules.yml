@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full or fails"
 
-      # A damaged node stays ready. Other replicas send the rows of a few blocks again well within this time.
+      # A damaged node stays ready, so KvstoreNotReady does not fire. The delay lets other replicas repair it.
       - alert: KvstoreDamaged
         expr: kvstore_gaps + kvstore_shards_closed > 0
         for: 5m

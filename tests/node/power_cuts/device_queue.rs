@@ -52,6 +52,12 @@ fn send(node: &Node, method: &str, key: &str, body: &str) -> Connection {
     connection
 }
 
+fn metric(client: &mut Connection, name: &str) -> u64 {
+    let answer = client.get("/metrics").expect("no core is blocked");
+    let metrics: serde_json::Value = serde_json::from_slice(&answer.body).expect("JSON");
+    metrics[name].as_u64().expect("a number")
+}
+
 /// Reads `count` values of about `len` bytes at once from a stalled disk.
 fn read_from_stalled_disk(disk: &Disk, count: usize, len: usize) {
     let value = |key: usize| (key..).take(len / 8).map(|number| format!("{number:08}")).collect::<String>();
@@ -70,19 +76,20 @@ fn read_from_stalled_disk(disk: &Disk, count: usize, len: usize) {
         assert_eq!(client.put(key, key).expect("an answer").status, 200);
     }
 
+    // A read that warms the cache needs half of a core's share, and would hold back the reads that wait behind it.
+    wait_until("warm", || (metric(&mut client, "cache_warming_bytes") == 0).then_some(()).ok_or_else(String::new));
+
     let stall = disk.stall_at_next_write();
     let mut writer = send(&node, "PUT", "late", &value(count));
     wait_until("stalled", || (in_flight()[1] > 0).then_some(()).ok_or_else(String::new));
     let readers: Vec<_> = (0..count).map(|key| send(&node, "GET", &key.to_string(), "")).collect();
-    let queued = || in_flight().iter().sum::<usize>();
-    // A core may use only just over half of its share. Transfers wait in order, and the next one may be a long one that
-    // needs the other half, such as a read that warms the cache.
-    wait_until("holding all reads, in over a quarter of the queue", || {
-        let metrics = client.get("/metrics").expect("no core is blocked").text();
-        let has_all_reads = metrics.contains(&format!("\"reads\":{count},"));
-        (has_all_reads && queued() > depth / 4).then_some(()).ok_or_else(|| format!("{:?}: {metrics}", in_flight()))
+    wait_until("holding all reads, in half of the queue", || {
+        let taken = metric(&mut client, "reads");
+        let reads = in_flight()[0];
+        let is_loaded = taken == count as u64 && reads >= depth / 2;
+        is_loaded.then_some(()).ok_or_else(|| format!("{taken} reads, and {reads} of {depth} requests"))
     });
-    let assert_has_room = || assert!(queued() < depth, "{:?} of {depth}", in_flight());
+    let assert_has_room = || assert!(in_flight().iter().sum::<usize>() < depth, "{:?} of {depth}", in_flight());
     for key in in_memory {
         assert_has_room();
         assert_eq!(client.get(&format!("/kv/{key}")).expect("no core is blocked").text(), key);
